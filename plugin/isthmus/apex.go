@@ -13,7 +13,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// dnsVersion is the version of the Kubernetes DNS specification that the names follow, the same as that of CoreDNS's kubernetes plugin.
+// A zone has three names of its own: the apex with SOA and NS, the name server ns.dns.ZONE, and dns-version.ZONE.
+
+// dnsVersion is the version of the Kubernetes DNS specification that the names follow, the same as that of
+// CoreDNS's kubernetes plugin.
 const dnsVersion = "1.1.0"
 
 // Timers of the SOA record are those of CoreDNS's own plugins.
@@ -54,19 +57,6 @@ func (q *query) serveApex() (*dns.Msg, result) {
 	return nil, resultNoData
 }
 
-// serveRoute answers a name that has only the addresses of a route, such as ns.dns.ZONE. r chooses the first one.
-func (q *query) serveRoute(route *answer.Route, r uint64) (*dns.Msg, result) {
-	switch q.qtype {
-	case dns.TypeA, dns.TypeAAAA:
-		if ips := q.pickAddresses(route, r); ips.n > 0 {
-			return q.addressReply(ips), resultAnswer
-		}
-	case dns.TypeANY:
-		return q.serveANY()
-	}
-	return nil, resultNoData
-}
-
 // serveVersion answers dns-version.ZONE.
 func (q *query) serveVersion() (*dns.Msg, result) {
 	version := dnsVersion
@@ -85,6 +75,7 @@ func serverAddresses(hosts []string) answer.Route {
 			all = append(all, addr.WithZone(""))
 			continue
 		}
+
 		interfaces, _ := net.InterfaceAddrs() // if they can't be read, the name has no address
 		for _, a := range interfaces {
 			if p, err := netip.ParsePrefix(a.String()); err == nil {
@@ -92,6 +83,7 @@ func serverAddresses(hosts []string) answer.Route {
 			}
 		}
 	}
+
 	reachable := slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
 	if len(reachable) == 0 {
 		reachable = slices.DeleteFunc(all, func(a netip.Addr) bool { return !a.IsLoopback() })

@@ -11,8 +11,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/dnscause"
 )
 
-// A lookup that fails says why, in an Extended DNS Error (RFC 8914). A cause names no cluster and no address, and is short enough for
-// any client's buffer. The _why record has the details.
+// A cause says why a lookup has no records. It is sent as an Extended DNS Error (RFC 8914), names no cluster and no
+// address, and is short enough for any client's buffer. The _why record has the details.
 const (
 	causeNoTable     = "the agent has never reached a watcher: read its log"
 	causeIncomplete  = "the watcher still waits for remote clusters: run isthmus status"
@@ -28,16 +28,16 @@ const (
 	seeWhy = ": query TXT _why.NAME"
 )
 
-// fail records why a query has a result without records, and returns that.
+// fail records the cause of a result without records, and returns the result.
 func (q *query) fail(res result, cause string) result {
 	q.cause = cause
 	return res
 }
 
-// whyEmpty returns why the given cluster, or any cluster for -1, has no address. It is "" if there is one of either IP family.
+// whyEmpty returns why a cluster has no address, or for anyCluster why none has. It is "" if either IP family has one.
 func whyEmpty(d *answer.Decision, cluster int) string {
 	switch {
-	case cluster >= 0 && d.All.Verdicts[cluster].Tier == locality.TierOut:
+	case cluster != anyCluster && d.All.Verdicts[cluster].Tier == locality.TierOut:
 		return describeReasons(d.All.Verdicts[cluster : cluster+1])
 	case !d.Plan(false).Empty() || !d.Plan(true).Empty():
 		return ""
@@ -49,6 +49,7 @@ func whyEmpty(d *answer.Decision, cluster int) string {
 	return causeNoFamily
 }
 
+// describeReasons returns a cause with the first distinct reasons why clusters are unusable.
 func describeReasons(verdicts []locality.Verdict) string {
 	const maxReasons = 2
 	var texts []string
@@ -64,40 +65,53 @@ func describeReasons(verdicts []locality.Verdict) string {
 	return strings.Join(texts, ", or ") + seeWhy
 }
 
-// whyNoRoute returns why a cluster that is in the plan has a route without any address. Only one through the tunnel can.
-func whyNoRoute(d *answer.Decision, wantsOwnAddress bool) string {
-	switch {
-	case wantsOwnAddress:
-		return causeSharedIP
-	case !d.HasVirtualIP():
-		return causeNoVirtualIP
+// explainEmptyRoute replaces the cause if a usable cluster, which has no address of the queried family, has none of the
+// other family either. That only happens behind the tunnel.
+func (q *query) explainEmptyRoute(d *answer.Decision, cluster int, namesCluster bool) {
+	acceptsVirtualIP := q.acceptsVirtualIP(namesCluster)
+	route := &d.Routes[cluster]
+	if acceptsVirtualIP {
+		otherIsV6 := q.qtype != dns.TypeAAAA
+		route = q.routeTo(d, cluster, otherIsV6)
 	}
-	return causeLoopback
+	if len(route.V4)+len(route.V6) > 0 {
+		return
+	}
+
+	switch {
+	case !acceptsVirtualIP:
+		q.cause = causeSharedIP
+	case !d.HasVirtualIP():
+		q.cause = causeNoVirtualIP
+	default:
+		q.cause = causeLoopback
+	}
 }
 
 // addExtendedErrors adds the cause of a failure, and why the reply is stale, if the client uses EDNS.
 func (q *query) addExtendedErrors(m *dns.Msg) {
-	stale := ""
+	whyStale := ""
 	switch {
 	case q.link.Stale() && q.link.ready():
-		stale = dnscause.NoWatcher
+		whyStale = dnscause.NoWatcher
 	case q.stale:
-		stale = "no heartbeat from the cluster"
+		whyStale = "no heartbeat from the cluster"
 	}
+
 	hasCause := q.cause != "" && len(m.Answer) == 0
-	needsErrors := hasCause || stale != ""
+	needsErrors := hasCause || whyStale != ""
 	if !needsErrors || q.req.IsEdns0() == nil {
 		return
 	}
 
 	// Size, version and flags are filled in by CoreDNS from the request's.
 	opt := &dns.OPT{Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeOPT}}
-	if stale != "" {
+	if whyStale != "" {
 		code := dns.ExtendedErrorCodeStaleAnswer
 		if m.Rcode == dns.RcodeNameError {
 			code = dns.ExtendedErrorCodeStaleNXDOMAINAnswer
 		}
-		opt.Option = append(opt.Option, &dns.EDNS0_EDE{InfoCode: code, ExtraText: stale})
+		opt.Option = append(opt.Option, &dns.EDNS0_EDE{InfoCode: code, ExtraText: whyStale})
 	}
 	if hasCause {
 		code := dns.ExtendedErrorCodeOther
@@ -118,5 +132,5 @@ func (q *query) writeFailure(w dns.ResponseWriter) (int, error) {
 	m := new(dns.Msg).SetRcode(q.req, dns.RcodeServerFailure)
 	q.addExtendedErrors(m)
 	_ = w.WriteMsg(m)            // it fails if the client is gone
-	return dns.RcodeSuccess, nil // which tells CoreDNS that it is written
+	return dns.RcodeSuccess, nil // tells CoreDNS that the response is written
 }

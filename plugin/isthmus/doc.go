@@ -8,17 +8,32 @@
 //
 // The module's other exported names stay compatible, but are not designed as a library.
 //
-// A query takes this path:
+// # Terms
 //
-//	ServeDNS ─▶ zone ─▶ parseName ─▶ Table.Lookup ─▶ Decider.Decide ─▶ reply
-//	(handler)   (zone)    (name)      (discovery)    (discovery/answer)  (query, srv, mcs, scope, reverse, why)
+//   - The table lists the services that the connected clusters, the clusterset, export. The plugin streams it over a
+//     link from the local cluster's watchers, the controllers of Isthmus.
+//   - An entry is one service in the table. It has a candidate for each cluster that exports it.
+//   - A decision says where the clients of an entry go. It has a route for each candidate: the addresses by which they
+//     reach that cluster, such as a ClusterIP or those of a gateway.
+//   - A decision also has plans, one for each IP family and one for both. A plan has a verdict for each candidate:
+//     selected ("in") with a share of the answers, on standby, or unusable ("out").
 //
-// In `isthmus dns`, most queries for A and AAAA arrive at appendResponse (packet) instead. It makes the same choice, and writes the
-// response without a dns.Msg.
+// Package discovery/answer makes and caches the decisions. This package maps query names to entries, and decisions to
+// records. It uses neither gossip nor the Kubernetes API, and never logs per query.
 //
-// parse reads a Corefile stanza and setup installs it. The stanza's link streams the service table from the local
-// watchers; links are shared between stanzas and survive a reload. Package discovery/answer makes and caches the
-// routing decisions. This package maps query names to services, and decisions to records.
+// # Where to start
 //
-// It uses neither gossip nor the Kubernetes API, and never logs per query.
+// Read handler.go, then query.go. A query for a service's addresses takes this path:
+//
+//	ServeDNS ─▶ parseName ─▶ Table.Lookup ─▶ Decider.Decide ─▶ chooseAddresses ─▶ addressReply
+//	handler.go  name.go      discovery       discovery/answer  query.go           reply.go
+//
+// In `isthmus dns`, most such queries take the shortcut in packet.go, which makes the same choice without a dns.Msg.
+//
+// The rest can be read as needed:
+//
+//   - Startup and reload: setup.go, parse.go, link.go, registry.go.
+//   - Other records and names: srv.go, svcb.go, port.go, member.go, scope.go, reverse.go, apex.go.
+//   - Optional features: virtual.go (virtual IPs and the tunnel), mcs.go, published.go.
+//   - Explanations: cause.go, why.go, metadata.go, metrics.go.
 package isthmus

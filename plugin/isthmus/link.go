@@ -3,25 +3,19 @@ package isthmus
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"maps"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/coredns/caddy"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
 
-// link is a stanza's view of the stream from the watcher. All methods are called for each query, so they must neither
-// block nor allocate.
+// link is the plugin's subscription to the local watchers, the controllers that exchange services with remote clusters.
+// It keeps a copy of their service table. Queries call its methods, so they must neither block nor allocate.
 type link interface {
 	// Table always returns the same table. Queries fail until it is loaded.
 	Table() *discovery.Table
@@ -59,9 +53,14 @@ func subscribe(cfg linkConfig, logger *slog.Logger) (link, func(context.Context)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	s, err := replica.NewSubscriber(replica.SubscriberConfig{
-		Watchers: strings.Fields(cfg.watchers), Identity: identity, Table: discovery.NewTable(),
-		SnapshotDir: cfg.snapshot, Node: cfg.node, Logger: logger,
+		Watchers:    strings.Fields(cfg.watchers),
+		Identity:    identity,
+		Table:       discovery.NewTable(),
+		SnapshotDir: cfg.snapshot,
+		Node:        cfg.node,
+		Logger:      logger,
 	})
 	if err != nil {
 		return nil, nil, err
@@ -69,14 +68,16 @@ func subscribe(cfg linkConfig, logger *slog.Logger) (link, func(context.Context)
 	if err := s.Restore(); err != nil {
 		logger.Warn("ignoring the snapshot on disk", "error", err)
 	}
-	return s, func(ctx context.Context) error {
+
+	run := func(ctx context.Context) error {
 		g, ctx := errgroup.WithContext(ctx)
 		if !identity.Plaintext() {
-			g.Go(func() error { return identity.Run(ctx, logger) })
+			g.Go(func() error { return identity.Run(ctx, logger) }) // reloads the certificate when it changes
 		}
 		g.Go(func() error { return s.Run(ctx) })
 		return g.Wait()
-	}, nil
+	}
+	return s, run, nil
 }
 
 // identity loads the agent's certificate, or returns an unauthenticated identity with insecure.
@@ -88,145 +89,4 @@ func (c linkConfig) identity() (*trust.Identity, error) {
 		return nil, errors.New("clusterset is missing: set it, because insecure has no certificate to read it from")
 	}
 	return trust.Insecure(trust.ID{Clusterset: c.clusterset, Cluster: "unknown", Role: trust.Agent})
-}
-
-// links are the links of this process.
-var links = newRegistry()
-
-// registry shares links between stanzas, and between the Corefiles before and after a
-// reload, so that a reload loses nothing that the process knows. CoreDNS starts the new
-// stanzas before it stops the old ones. A link runs as long as a Corefile uses it.
-//
-// If a reload fails, CoreDNS drops the new stanzas without stopping them. So a link remembers
-// which Corefiles use it, and the old Corefile releases the links for the new one.
-type registry struct {
-	mu      sync.Mutex
-	links   map[linkConfig]*sharedLink // guarded by mu
-	running sync.WaitGroup             // the links' goroutines
-}
-
-// corefile identifies one load of the Corefile.
-type corefile = caddy.Context
-
-// sharedLink is a link with the state that shares its lifetime.
-type sharedLink struct {
-	link
-	cfg     linkConfig
-	decider *answer.Decider
-	steerer *steer.Steerer // nil unless cfg.isPublished
-	reverse reverseCache
-	run     func(context.Context) error
-
-	users map[corefile]bool  // guarded by the registry's mu
-	stop  context.CancelFunc // nil until it runs; guarded by the registry's mu
-}
-
-// ready reports whether there is a table to serve; current, whether a watcher also keeps it up to date.
-func (l *sharedLink) ready() bool   { return l.Table().Loaded() && l.View() != nil }
-func (l *sharedLink) current() bool { return l.ready() && !l.Stale() }
-
-func newRegistry() *registry { return &registry{links: map[linkConfig]*sharedLink{}} }
-
-// open returns the link of a configuration. It makes one if there is none, and starts nothing.
-func (r *registry) open(cfg linkConfig) (*sharedLink, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if s := r.links[cfg]; s != nil {
-		return s, nil
-	}
-	l, run, err := newLink(cfg, newLogger())
-	if err != nil {
-		return nil, err
-	}
-	source := answer.Source{Table: l.Table(), Viewer: l.View, Gateways: l.Gateways, Heard: l.Heard}
-	s := &sharedLink{link: l, cfg: cfg, decider: answer.New(source, newLogger()), run: run, users: map[corefile]bool{}}
-	if cfg.isPublished {
-		s.steerer = steer.New(steer.Config{Table: l.Table(), Viewer: l.View, IsStale: l.Stale, Logger: newLogger()})
-	}
-	r.links[cfg] = s
-	return s, nil
-}
-
-// acquire registers a Corefile as a user of a link, and starts the link if it is not running.
-func (r *registry) acquire(s *sharedLink, user corefile) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s.users[user] = true
-	if s.stop != nil {
-		return
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	s.stop = stop
-	r.running.Go(func() { _ = s.decider.Run(ctx) }) // returns nil when ctx ends
-	if s.steerer != nil {
-		r.running.Go(func() { _ = s.steerer.Run(ctx) })
-	}
-	r.running.Go(func() {
-		if err := s.run(ctx); err != nil && ctx.Err() == nil {
-			log.Errorf("Link to watchers %s ended, serving last known records: %v", s.cfg.watchers, err)
-		}
-	})
-}
-
-// waitForTable blocks until a new link's table is as good as those that a reload replaces. The old Corefile serves
-// meanwhile. If no watcher responds, the reload fails.
-func (r *registry) waitForTable(s *sharedLink, user corefile) error {
-	r.mu.Lock()
-	ready, current := false, false
-	for _, old := range r.links {
-		for other := range old.users {
-			ready = ready || other != user && old.ready()
-			current = current || other != user && old.current()
-		}
-	}
-	r.mu.Unlock()
-	for end := time.Now().Add(reloadWait); ready && !s.ready() || current && !s.current(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			return fmt.Errorf("no table from watcher %s within %v: keeping the previous Corefile", s.cfg.watchers, reloadWait)
-		}
-	}
-	return nil
-}
-
-// release unregisters the matching Corefiles and stops the links without users.
-func (r *registry) release(gone func(corefile) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for cfg, s := range r.links {
-		maps.DeleteFunc(s.users, func(user corefile, _ bool) bool { return gone(user) })
-		if len(s.users) > 0 {
-			continue
-		}
-		delete(r.links, cfg)
-		if s.stop != nil {
-			s.stop()
-		}
-	}
-}
-
-// wait returns when all links that were released have ended.
-func (r *registry) wait(limit time.Duration) error {
-	ended := make(chan struct{})
-	go func() {
-		r.running.Wait()
-		close(ended)
-	}()
-	select {
-	case <-ended:
-		return nil
-	case <-time.After(limit):
-		return errors.New("timed out waiting for the link to the watchers to stop")
-	}
-}
-
-// used lists the links that a stanza uses.
-func (r *registry) used() (list []*sharedLink) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, s := range r.links {
-		if len(s.users) > 0 {
-			list = append(list, s)
-		}
-	}
-	return list
 }

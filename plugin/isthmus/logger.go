@@ -10,7 +10,7 @@ import (
 
 var log = clog.NewWithPlugin(pluginName)
 
-// newLogger returns a logger for packages that use slog. Its lines are CoreDNS's.
+// newLogger returns a logger for packages that use slog. It writes to CoreDNS's log, in that format.
 func newLogger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(logWriter{}, &slog.HandlerOptions{Level: logLevel{}}))
 }
@@ -25,17 +25,21 @@ func (logLevel) Level() slog.Level {
 	return slog.LevelInfo
 }
 
-// logWriter gets whole lines of slog's text handler: time=… level=… msg="…" key=value …
+// logWriter passes the lines of slog's text handler to CoreDNS's log, which adds its own prefix. Each Write is one
+// whole line: time=… level=… msg="…" key=value …
 type logWriter struct{}
 
 func (logWriter) Write(line []byte) (int, error) {
 	fields := strings.SplitN(strings.TrimSpace(string(line)), " ", 3)
+	level := fields[1]
+
 	text := strings.TrimPrefix(fields[2], "msg=")
 	if quoted, err := strconv.QuotedPrefix(text); err == nil {
 		message, _ := strconv.Unquote(quoted) // what QuotedPrefix finds is valid
 		text = message + text[len(quoted):]
 	}
-	switch fields[1] {
+
+	switch level {
 	case "level=ERROR":
 		log.Error(text)
 	case "level=WARN":

@@ -15,7 +15,7 @@ const (
 	nameNamespace                    // ns
 	nameService                      // svc.ns and cluster.svc.ns
 	namePort                         // _http._tcp.svc.ns, and without a port _tcp.svc.ns, an empty non-terminal
-	nameHost                         // host.cluster.svc.ns
+	nameMember                       // host.cluster.svc.ns
 	nameScope                        // us-west1-a.pin._zone.svc.ns
 	nameScopeParent                  // pin._zone.svc.ns and _zone.svc.ns, empty non-terminals
 	nameWhy                          // _why.svc.ns
@@ -25,83 +25,103 @@ const (
 	nameServer                       // ns.dns
 )
 
-// Labels that have a meaning of their own. Those without an underscore are the
-// Kubernetes DNS specification's. The scopes are CoreDNS's ("Zonal Names" in the README
-// of its kubernetes plugin), which has _zone only.
+// Reserved labels.
 const (
+	// Diagnostic names: see why.go.
 	labelWhy      = "_why"
 	labelClusters = "_clusters"
-	labelVersion  = "dns-version"
-	labelDNS      = "dns"
-	labelServer   = "ns"
-	labelGateway  = "gateway"
-	labelZone     = "_zone"
-	labelRegion   = "_region"
-	labelPin      = "pin"    // only what is there
-	labelPrefer   = "prefer" // what is there, all if nothing is
-	protoHTTPS    = "https"
+
+	// The zone's own names, as in a cluster's DNS: see apex.go.
+	labelVersion = "dns-version"
+	labelDNS     = "dns"
+	labelServer  = "ns"
+
+	// CLUSTER.gateway is the target of the PTR records of a cluster's gateways.
+	labelGateway = "gateway"
+
+	// Topology scopes: see scope.go.
+	labelZone   = "_zone"
+	labelRegion = "_region"
+	labelPin    = "pin"
+	labelPrefer = "prefer"
 )
+
+// protoHTTPS is the protocol in names such as _8443._https, whose port is a number (RFC 9460 section 9.1).
+const protoHTTPS = "https"
+
+// maxNameLength is the length of the longest name as text, with the trailing dot (RFC 1035 section 2.3.4: 255 bytes on
+// the wire).
+const maxNameLength = 254
 
 // name is a parsed query name. Its strings are lower-case substrings of it; those that do not apply to its kind are
 // empty.
 type name struct {
-	kind           nameKind
-	region, prefer bool          // of nameScope
-	key            discovery.Key // svc.ns
-	namespace      string
-	cluster        string // of a name in one cluster
-	host           string // of nameScope the zone or region
-	port, proto    string // without the underscore
+	kind        nameKind
+	isRegion    bool          // nameScope: the place is a region, not a zone
+	prefer      bool          // nameScope: the directive is prefer, not pin
+	key         discovery.Key // svc.ns
+	namespace   string
+	cluster     string // "" unless the name asks for one cluster
+	host        string // nameMember: the member's host name
+	place       string // nameScope: the topology zone or region
+	port, proto string // namePort: the two labels without their underscores
 }
 
-// parseName takes apart a name relative to its zone: lower case, no trailing dot, "" for
-// the zone itself. It looks at the form only. The table has valid labels only, so a label
-// that is not valid ("*", an escaped dot) finds nothing there.
-func parseName(rest string) name {
-	if rest == "" {
+// parseName parses a name relative to its zone: lower case, no trailing dot, "" for the apex. It does not validate
+// labels, because an invalid one ("*", an escaped dot) matches nothing in the table.
+func parseName(relative string) name {
+	if relative == "" {
 		return name{kind: nameApex}
 	}
-	if rest[0] == '.' { // an empty label; the wire has none
-		return name{}
+	if relative[0] == '.' { // an empty label, which the wire format cannot carry
+		return name{kind: nameUnknown}
 	}
-	// Labels are taken from the right, where names share them.
-	head, last := cutLast(rest)
-	if head == "" {
-		return parseSingle(last)
+
+	// All names of a service end in svc.ns, so labels are read from the right.
+	beforeNamespace, namespace := cutLastLabel(relative)
+	if beforeNamespace == "" {
+		return parseSingleLabel(namespace)
 	}
-	head, svc := cutLast(head)
-	n := name{kind: nameService, namespace: last, key: discovery.Key(rest[len(rest)-len(svc)-1-len(last):])}
-	if head == "" {
+	beforeService, service := cutLastLabel(beforeNamespace)
+	key := relative[len(beforeNamespace)-len(service):] // a substring, to avoid an allocation
+	n := name{kind: nameService, namespace: namespace, key: discovery.Key(key)}
+
+	switch beforeService {
+	case "":
 		if n.key == labelServer+"."+labelDNS {
 			n.kind = nameServer
 		}
 		return n
-	}
-	if head == labelWhy {
+	case labelWhy:
 		n.kind = nameWhy
 		return n
 	}
-	before, third := cutLast(head)
+
+	// The third label is a cluster, unless it has an underscore.
+	beforeCluster, third := cutLastLabel(beforeService)
 	if strings.HasPrefix(third, "_") {
-		return n.parsePrefix(head)
+		return n.parsePrefix(beforeService)
 	}
 	n.cluster = third
-	if before == "" {
+	if beforeCluster == "" {
 		return n
 	}
-	host, fourth := cutLast(before)
-	switch {
-	case strings.HasPrefix(fourth, "_"):
-		return n.parsePrefix(before)
-	case host == "":
-		n.kind, n.host = nameHost, fourth
-	default:
+
+	// Likewise, the fourth label is a member's host name.
+	beforeHost, fourth := cutLastLabel(beforeCluster)
+	if strings.HasPrefix(fourth, "_") {
+		return n.parsePrefix(beforeCluster)
+	}
+	if beforeHost != "" {
 		return n.unknown()
 	}
+	n.kind = nameMember
+	n.host = fourth
 	return n
 }
 
-func parseSingle(label string) name {
+// parseSingleLabel parses a name directly below the apex.
+func parseSingleLabel(label string) name {
 	switch label {
 	case labelClusters:
 		return name{kind: nameClusters}
@@ -113,32 +133,47 @@ func parseSingle(label string) name {
 	return name{kind: nameNamespace, namespace: label}
 }
 
-// parsePrefix reads the labels before a service: a port and its protocol, or a scope.
+// parsePrefix completes a service's name with the labels before it: a port and its protocol, or a scope.
 func (n name) parsePrefix(labels string) name {
-	before, last := cutLast(labels)
-	switch {
-	case last == labelZone || last == labelRegion:
-		n.region = last == labelRegion
-		if before == "" {
-			n.kind = nameScopeParent
-			return n
-		}
-		value, directive := cutLast(before)
-		if directive != labelPin && directive != labelPrefer || endsEscaped(value) {
-			return n.unknown()
-		}
-		if strings.HasPrefix(value, labelWhy+".") { // see serveWhyOfParent
-			return n.unknown()
-		}
-		n.kind, n.host, n.prefer = nameScope, value, directive == labelPrefer
-		if value == "" {
-			n.kind = nameScopeParent
-		}
-		return n
-	case !isProto(last), before != "" && (len(before) < 2 || before[0] != '_' || strings.IndexByte(before, '.') >= 0):
+	before, last := cutLastLabel(labels)
+	if last == labelZone || last == labelRegion {
+		n.isRegion = last == labelRegion
+		return n.parseScope(before)
+	}
+
+	hasInvalidPort := before != "" && !isPortLabel(before)
+	if !isProtoLabel(last) || hasInvalidPort {
 		return n.unknown()
 	}
-	n.kind, n.proto, n.port = namePort, last[1:], strings.TrimPrefix(before, "_")
+
+	n.kind = namePort
+	n.proto = last[1:]
+	n.port = strings.TrimPrefix(before, "_")
+	return n
+}
+
+// parseScope completes a name with the labels before _zone or _region: PLACE.pin or PLACE.prefer.
+func (n name) parseScope(labels string) name {
+	if labels == "" {
+		n.kind = nameScopeParent
+		return n
+	}
+
+	place, directive := cutLastLabel(labels)
+	isDirective := directive == labelPin || directive == labelPrefer
+	if !isDirective || escapesNextDot(place) {
+		return n.unknown()
+	}
+	if strings.HasPrefix(place, labelWhy+".") { // left to serveWhyOfParent
+		return n.unknown()
+	}
+
+	n.kind = nameScope
+	n.place = place
+	n.prefer = directive == labelPrefer
+	if place == "" {
+		n.kind = nameScopeParent
+	}
 	return n
 }
 
@@ -146,40 +181,42 @@ func (n name) parsePrefix(labels string) name {
 // service.
 func (n name) unknown() name { return name{namespace: n.namespace, key: n.key} }
 
-// cutLast splits off the last label.
-func cutLast(s string) (head, last string) {
-	i := strings.LastIndexByte(s, '.')
-	return s[:max(i, 0)], s[i+1:]
-}
-
-// endsEscaped reports whether the dot after s is part of a label, as in "a\.pin". The
-// value of a scope may be anything; elsewhere no label in the table has a backslash.
-func endsEscaped(s string) bool {
-	return (len(s)-len(strings.TrimRight(s, `\`)))%2 == 1
-}
-
-// parseAlias splits a prefix that a service's alias may have (_why, a port, a scope) from
-// the host name. Both are without a trailing dot.
+// parseAlias splits a full name, without the trailing dot, into an optional prefix (_why, a port or a scope) and the
+// host name that may be a service's alias.
 func parseAlias(full string) (n name, host string) {
-	// No label of a host name begins with an underscore, so the last that does ends the
-	// prefix.
-	last := strings.LastIndex(full, "._") + 1 // 0 if there is none but the first
-	if full == "" || full[last] != '_' {
+	// No label of a host name begins with an underscore, so the last label that does ends the prefix.
+	start := strings.LastIndex(full, "._") + 1 // without a match, only the first label can be it
+	if full == "" || full[start] != '_' {
 		return name{kind: nameService}, full
 	}
-	end := strings.IndexByte(full[last:], '.')
-	if end < 0 {
-		end = len(full) - last
-	}
-	prefix, host := full[:last+end], strings.TrimPrefix(full[last+end:], ".")
+
+	label, host, _ := strings.Cut(full[start:], ".")
+	prefix := full[:start+len(label)]
 	if prefix == labelWhy {
 		return name{kind: nameWhy}, host
 	}
 	return name{}.parsePrefix(prefix), host
 }
 
-// isProto reports whether a label is a transport protocol's, or _https, before which
-// stands a port's number (RFC 9460 section 9.1).
-func isProto(label string) bool {
+// cutLastLabel splits "a.b.c" into "a.b" and "c".
+func cutLastLabel(s string) (head, last string) {
+	i := strings.LastIndexByte(s, '.')
+	return s[:max(i, 0)], s[i+1:]
+}
+
+// escapesNextDot reports whether the dot after s is part of a label, as in "a\.pin". Only the place of a scope needs
+// this check: other labels are looked up in the table, which has no backslashes.
+func escapesNextDot(s string) bool {
+	backslashes := len(s) - len(strings.TrimRight(s, `\`))
+	return backslashes%2 == 1
+}
+
+// isPortLabel reports whether s is a single label such as _http.
+func isPortLabel(s string) bool {
+	return len(s) > 1 && s[0] == '_' && strings.IndexByte(s, '.') < 0
+}
+
+// isProtoLabel reports whether a label can follow that of a port.
+func isProtoLabel(label string) bool {
 	return label == "_tcp" || label == "_udp" || label == "_sctp" || label == "_"+protoHTTPS
 }

@@ -12,16 +12,20 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/dnspacket"
 )
 
+// The packet path is a shortcut for the most common query: A or AAAA for SERVICE.NAMESPACE.ZONE over UDP. It writes the
+// response as bytes, without a dns.Msg or CoreDNS's plugin chain, and leaves all other queries to ServeDNS.
+
 // packetResponder keeps the name of the embedded field unexported.
 type packetResponder = dnspacket.Responder
 
-// appendResponse appends the response to a UDP query for a service's addresses to out, up to its OPT record. The bytes and the
-// metrics are those of ServeDNS. It returns nil if the query needs ServeDNS, and has then neither counted it nor drawn a cluster.
+// appendResponse appends the response to out, except for its OPT record. The bytes and the metrics are those of
+// ServeDNS. It returns nil if the query needs ServeDNS, and has then neither counted it nor drawn a cluster.
 //
 // Only `isthmus dns` calls it. It does not block, and does not allocate once the service's decision is cached.
 func (p *Isthmus) appendResponse(out []byte, in dnspacket.Query, from netip.Addr) []byte {
-	name := unsafe.String(unsafe.SliceData(in.Name), len(in.Name)) // the caller reuses the bytes, so nothing may keep the name
-	q := query{Isthmus: p, from: from, zone: p.zones.match(name), name: name, qtype: in.Type}
+	// The caller reuses the bytes, so nothing may keep the name.
+	name := unsafe.String(unsafe.SliceData(in.Name), len(in.Name))
+	q := query{Isthmus: p, clientAddr: from, zone: p.zones.match(name), name: name, qtype: in.Type}
 	if q.zone == nil || !p.link.ready() || p.link.Stale() {
 		return nil
 	}
@@ -35,11 +39,11 @@ func (p *Isthmus) appendResponse(out []byte, in dnspacket.Query, from netip.Addr
 		return nil
 	}
 
-	ips, res := q.chooseAddresses(d, -1)
+	ips, res := q.chooseAddresses(d, anyCluster)
 	switch res {
 	case resultAnswer:
-		out = in.AppendHead(out, dnspacket.Head{Answers: ips.n, OffersRecursion: true})
-		for i := range ips.n {
+		out = in.AppendHead(out, dnspacket.Head{Answers: ips.count, OffersRecursion: true})
+		for i := range ips.count {
 			out = in.AppendAddress(out, p.ttl, ips.at(i))
 		}
 	case resultNoData:
@@ -49,37 +53,39 @@ func (p *Isthmus) appendResponse(out []byte, in dnspacket.Query, from netip.Addr
 	default:
 		return nil
 	}
+
 	p.metrics.requests[res].Inc()
 	return out
 }
 
-// findService returns the service whose own name is queried, or nil. It skips headless services in MCS zones, whose answers have the
-// members of all clusters.
+// findService returns the queried service, or nil if the name is not one for the packet path.
 func (q *query) findService() *discovery.Entry {
-	rest, isService := q.zone.relative(q.name), q.zone.kind == zonePlain
+	relative := q.zone.relative(q.name)
+	mayBeService := q.zone.kind == zonePlain
 	if q.zone.kind == zoneMCS {
-		rest, isService = strings.CutSuffix(rest, "."+labelSvc)
+		relative, mayBeService = strings.CutSuffix(relative, "."+labelSvc)
 	}
-	n := parseName(rest)
-	if !isService || n.kind != nameService || n.cluster != "" {
+
+	n := parseName(relative)
+	if !mayBeService || n.kind != nameService || n.cluster != "" {
 		return nil
 	}
 
-	e := q.link.Table().Lookup(n.key)
-	if e == nil || q.zone.kind == zoneMCS && q.isHeadless(e) {
-		return nil
+	entry := q.link.Table().Lookup(n.key)
+	if entry != nil && q.zone.kind == zoneMCS && q.isHeadless(entry) {
+		return nil // its answer has the members of all clusters
 	}
-	return e
+	return entry
 }
 
-// isAlwaysSimple reports whether the response is an answer or ordinary NODATA, is not stale and fits any client's buffer uncompressed,
+// isAlwaysSimple reports whether the response needs no Extended DNS Error and fits any client's buffer uncompressed,
 // whichever cluster is drawn. Checking only the drawn one would shift the shares, because ServeDNS would draw again.
 func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
 	free := dns.MinMsgSize - in.Size() // a response is its query plus the records
 	if dnspacket.SOASize(q.zone.origin, q.zone.server, q.zone.mailbox) > free {
 		return false
 	}
-	if d.Plan(false).Empty() && d.Plan(true).Empty() { // the response has a cause
+	if d.Plan(false).Empty() && d.Plan(true).Empty() { // no address in either family, which ServeDNS explains
 		return false
 	}
 
@@ -89,6 +95,7 @@ func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
 		if !verdicts[i].In {
 			continue
 		}
+
 		route := q.routeTo(d, i, v6)
 		ips := route.V4
 		if v6 {

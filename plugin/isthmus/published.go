@@ -21,10 +21,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
 
-// maxZoneFile is far above the 10,000 records that a zone may have.
+// With the property `published`, a stanza serves no services. It is the public, authoritative name server for published
+// hosts: the host names of Ingresses and the like, which several clusters serve. Package steer chooses their clusters,
+// and package authority builds the responses. This file connects both to CoreDNS.
+
+// maxZoneFile limits a zone file's bytes. It is ample for the 10,000 records that a zone may have.
 const maxZoneFile = 4 << 20
 
-// publishedServer is a stanza with `published`. It faces the Internet, so it has neither the table nor a next plugin.
+// publishedServer is the handler of such a stanza. It faces the Internet, so it has neither the table nor a next plugin.
 type publishedServer struct {
 	authority *authority.Authority
 	state     func() *steer.State
@@ -34,52 +38,21 @@ type publishedServer struct {
 
 var _ ready.Readiness = (*publishedServer)(nil)
 
-var publishedRequests = sync.OnceValue(func() *[authority.Results]prometheus.Counter {
-	all := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: metricPrefix + "published_requests_total", Help: "Queries to a name server for published hosts, by result.",
-	}, []string{"result"})
-	prometheus.MustRegister(all)
-	var counters [authority.Results]prometheus.Counter
-	for result := range authority.Results {
-		counters[result] = all.WithLabelValues(result.String())
-	}
-	return &counters
-})
-
 func newPublishedServer(s *stanza, steerer *steer.Steerer) *publishedServer {
 	return &publishedServer{
 		authority: authority.New(authority.Config{State: steerer.State, Origins: s.origins, Records: s.records}),
-		state:     steerer.State, origins: s.origins, requests: publishedRequests(),
+		state:     steerer.State,
+		origins:   s.origins,
+		requests:  publishedRequests(),
 	}
-}
-
-// Name implements plugin.Handler.
-func (*publishedServer) Name() string { return pluginName }
-
-// Ready implements ready.Readiness. A name server stays ready without its watcher, because all of them may lose theirs together.
-func (n *publishedServer) Ready() bool {
-	state := n.state()
-	return state != nil && state.IsReady
-}
-
-// CacheBypassZones implements cache.ZoneBypasser.
-func (n *publishedServer) CacheBypassZones() []string { return n.origins }
-
-// Answers reports that every query can be served inline.
-func (*publishedServer) Answers(string) bool { return true }
-
-// AnswerPacket appends the response to a UDP query to out. It returns nil if the query needs ServeDNS.
-func (n *publishedServer) AnswerPacket(out, query []byte, from netip.Addr) []byte {
-	out, result := n.authority.AnswerPacket(out, query, from)
-	if out != nil {
-		n.requests[result].Inc()
-	}
-	return out
 }
 
 // ServeDNS implements plugin.Handler.
-func (n *publishedServer) ServeDNS(ctx context.Context, w dns.ResponseWriter, r *dns.Msg) (int, error) {
-	from := authority.Client{Country: metadataValue(ctx, "geoip/country/code"), Continent: metadataValue(ctx, "geoip/continent/code")}
+func (p *publishedServer) ServeDNS(ctx context.Context, w dns.ResponseWriter, r *dns.Msg) (int, error) {
+	from := authority.Client{
+		Country:   metadataValue(ctx, "geoip/country/code"),
+		Continent: metadataValue(ctx, "geoip/continent/code"),
+	}
 	switch addr := w.RemoteAddr().(type) {
 	case *net.UDPAddr:
 		from.Addr = addr.AddrPort().Addr().Unmap().WithZone("")
@@ -87,8 +60,11 @@ func (n *publishedServer) ServeDNS(ctx context.Context, w dns.ResponseWriter, r 
 	case *net.TCPAddr:
 		from.Addr = addr.AddrPort().Addr().Unmap().WithZone("")
 	}
-	m, result := n.authority.Answer(r, from)
-	n.requests[result].Inc()
+
+	m, result := p.authority.Answer(r, from)
+	p.requests[result].Inc()
+
+	// CoreDNS derives the response's OPT record and size limit from the request's.
 	if opt := r.IsEdns0(); opt != nil {
 		opt.Option = nil // CoreDNS would echo a cookie, which then lacks the server's part
 		opt.SetUDPSize(min(opt.UDPSize(), authority.UDPSize))
@@ -104,6 +80,31 @@ func metadataValue(ctx context.Context, label string) string {
 	return ""
 }
 
+// AnswerPacket appends the response to a UDP query to out. It returns nil if the query needs ServeDNS.
+func (p *publishedServer) AnswerPacket(out, query []byte, from netip.Addr) []byte {
+	out, result := p.authority.AnswerPacket(out, query, from)
+	if out != nil {
+		p.requests[result].Inc()
+	}
+	return out
+}
+
+// Name implements plugin.Handler.
+func (*publishedServer) Name() string { return pluginName }
+
+// Ready implements ready.Readiness. A name server stays ready without its watcher, because all name servers
+// may lose theirs together.
+func (p *publishedServer) Ready() bool {
+	state := p.state()
+	return state != nil && state.IsReady
+}
+
+// CacheBypassZones implements cache.ZoneBypasser.
+func (p *publishedServer) CacheBypassZones() []string { return p.origins }
+
+// Answers reports that every query can be served inline.
+func (*publishedServer) Answers(string) bool { return true }
+
 // finishPublished validates a stanza with `published`, and reads its zone file.
 func (s *stanza) finishPublished(seen map[string]bool) error {
 	for _, name := range []string{"fallthrough", "mcs", "ttl", "locality"} {
@@ -111,38 +112,64 @@ func (s *stanza) finishPublished(seen map[string]bool) error {
 			return fmt.Errorf("%s has no effect with published, whose zones are set by publish in watcher.yaml: remove it", name)
 		}
 	}
+
 	s.link.isPublished = true
-	s.origins = s.namedOrigins
+	s.origins = s.writtenOrigins // here the root zone stands for all published zones
 	if s.zoneFile == "" {
 		return nil
 	}
+
 	if len(s.origins) != 1 || s.origins[0] == "." {
 		return errors.New("published with a zone file needs exactly one zone: name it in the server block")
 	}
+	return s.readZoneFile()
+}
+
+// readZoneFile reads the static records of the stanza's only zone.
+func (s *stanza) readZoneFile() error {
 	f, err := os.Open(s.zoneFile)
 	if err != nil {
 		return fmt.Errorf("published: %w: specify a readable zone file", err)
 	}
 	defer f.Close()
+
 	text, err := io.ReadAll(io.LimitReader(f, maxZoneFile+1))
-	switch {
-	case err != nil:
-	case len(text) > maxZoneFile:
-		err = fmt.Errorf("is larger than %d MiB", maxZoneFile>>20)
-	default:
-		s.records, err = publish.ParseRecords(strings.TrimSuffix(s.origins[0], "."), string(text))
+	if err != nil {
+		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
 	}
+	if len(text) > maxZoneFile {
+		return fmt.Errorf("published: %s: is larger than %d MiB", s.zoneFile, maxZoneFile>>20)
+	}
+
+	s.records, err = publish.ParseRecords(strings.TrimSuffix(s.origins[0], "."), string(text))
 	if err != nil {
 		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
 	}
 	return nil
 }
 
-var hostsDesc = newDesc("published_hosts", "Published hosts by their state at this name server: ok, failed_over, or unavailable in all clusters.", "state")
+// publishedRequests returns a counter for each result. Only a process with a name server registers them.
+var publishedRequests = sync.OnceValue(func() *[authority.Results]prometheus.Counter {
+	all := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: metricPrefix + "published_requests_total",
+		Help: "Queries to a name server for published hosts, by result.",
+	}, []string{"result"})
+	prometheus.MustRegister(all)
 
-// collectHosts reports the hosts of the links that have name servers.
+	var counters [authority.Results]prometheus.Counter
+	for result := range authority.Results {
+		counters[result] = all.WithLabelValues(result.String())
+	}
+	return &counters
+})
+
+var hostsDesc = newDesc("published_hosts",
+	"Published hosts by their state at this name server: ok, failed_over, or unavailable in all clusters.", "state")
+
+// collectHosts sends the number of published hosts in each state, if the process is a name server.
 func collectHosts(all []*sharedLink, ch chan<- prometheus.Metric) {
-	counts, isNameServer := map[steer.Condition]float64{}, false
+	counts := map[steer.Condition]float64{}
+	isNameServer := false
 	for _, l := range all {
 		if l.steerer == nil {
 			continue
@@ -154,9 +181,11 @@ func collectHosts(all []*sharedLink, ch chan<- prometheus.Metric) {
 			}
 		}
 	}
+	if !isNameServer {
+		return
+	}
+
 	for _, condition := range []steer.Condition{steer.OK, steer.FailedOver, steer.Unavailable} {
-		if isNameServer {
-			ch <- prometheus.MustNewConstMetric(hostsDesc, prometheus.GaugeValue, counts[condition], string(condition))
-		}
+		sendGauge(ch, hostsDesc, counts[condition], string(condition))
 	}
 }

@@ -1,6 +1,7 @@
 package isthmus
 
 import (
+	"net"
 	"slices"
 
 	"github.com/coredns/coredns/request"
@@ -27,34 +28,40 @@ type replyHead struct {
 	question [1]dns.Question
 }
 
-// reply is a reply in one piece. Its parameters are arrays.
-type reply[RRs, Records any] struct {
+// inlineReply holds a message with its records, so that they take one allocation. Both type parameters are arrays.
+type inlineReply[RRs, Records any] struct {
 	replyHead
-	rrs     RRs
-	records Records
+	rrs     RRs     // backs the message's Answer and Extra
+	records Records // what the elements of Answer point to
 }
 
-// newReply allocates a reply with n answers and their records. m.Extra has capacity for n more, plus CoreDNS's OPT
-// record.
+// newReply allocates a reply with n answers. The caller fills in the returned records, and points Answer to them. Extra
+// has spare capacity for additional addresses and CoreDNS's OPT record.
 func newReply[R any](q *query, n int) (*dns.Msg, []R) {
-	var h *replyHead
+	var head *replyHead
 	var rrs []dns.RR
 	var records []R
+
+	// An array's length is a constant, so each size has its own case.
 	switch {
 	case n == 1:
-		r := &reply[[2]dns.RR, [1]R]{}
-		h, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
+		r := &inlineReply[[2]dns.RR, [1]R]{}
+		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
 	case n == 2:
-		r := &reply[[5]dns.RR, [2]R]{}
-		h, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
+		r := &inlineReply[[5]dns.RR, [2]R]{}
+		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
 	case n <= maxInlineRecords:
-		r := &reply[[2*maxInlineRecords + 1]dns.RR, [maxInlineRecords]R]{}
-		h, rrs, records = &r.replyHead, r.rrs[:], r.records[:n]
+		r := &inlineReply[[2*maxInlineRecords + 1]dns.RR, [maxInlineRecords]R]{}
+		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:n]
 	default:
-		h, rrs, records = &replyHead{}, make([]dns.RR, 2*n+1), make([]R, n)
+		head = &replyHead{}
+		rrs = make([]dns.RR, 2*n+1)
+		records = make([]R, n)
 	}
-	m := q.initReply(h)
-	m.Answer, m.Extra = rrs[:n:n], rrs[n:n]
+
+	m := q.initReply(head)
+	m.Answer = rrs[:n:n]
+	m.Extra = rrs[n:n]
 	return m, records
 }
 
@@ -76,6 +83,9 @@ func (q *query) initReply(h *replyHead) *dns.Msg {
 	return m
 }
 
+// owner returns the query name in its original case, which some resolvers verify (draft-vixie-dnsext-dns0x20).
+func (q *query) owner() string { return q.req.Question[0].Name }
+
 func (q *query) header(rrtype uint16) dns.RR_Header {
 	return dns.RR_Header{Name: q.owner(), Rrtype: rrtype, Class: dns.ClassINET, Ttl: q.ttl}
 }
@@ -83,7 +93,7 @@ func (q *query) header(rrtype uint16) dns.RR_Header {
 // addressReply answers A or AAAA with at least one address.
 func (q *query) addressReply(ips rotation) *dns.Msg {
 	if q.qtype == dns.TypeAAAA {
-		m, records := newReply[dns.AAAA](q, ips.n)
+		m, records := newReply[dns.AAAA](q, ips.count)
 		for i := range records {
 			records[i] = dns.AAAA{Hdr: q.header(dns.TypeAAAA), AAAA: ips.at(i)}
 			m.Answer[i] = &records[i]
@@ -91,12 +101,25 @@ func (q *query) addressReply(ips rotation) *dns.Msg {
 		return m
 	}
 
-	m, records := newReply[dns.A](q, ips.n)
+	m, records := newReply[dns.A](q, ips.count)
 	for i := range records {
 		records[i] = dns.A{Hdr: q.header(dns.TypeA), A: ips.at(i)}
 		m.Answer[i] = &records[i]
 	}
 	return m
+}
+
+// serveRoute answers a name that has only the addresses of a route, such as ns.dns.ZONE. random picks the first one.
+func (q *query) serveRoute(route *answer.Route, random uint64) (*dns.Msg, result) {
+	switch q.qtype {
+	case dns.TypeA, dns.TypeAAAA:
+		if ips := q.pickAddresses(route, random); ips.count > 0 {
+			return q.addressReply(ips), resultAnswer
+		}
+	case dns.TypeANY:
+		return q.serveANY()
+	}
+	return nil, resultNoData
 }
 
 // negativeReply returns NODATA or NXDOMAIN. The SOA record says how long it may be kept
@@ -105,7 +128,11 @@ func (q *query) negativeReply(res result) *dns.Msg {
 	m, records := newReply[dns.SOA](q, 1)
 	records[0] = q.soa(q.zone.origin)
 	m.Answer[0] = &records[0]
-	m.Answer, m.Ns = nil, m.Answer
+
+	// The record belongs in the authority section.
+	m.Ns = m.Answer
+	m.Answer = nil
+
 	if res == resultNXDomain {
 		m.Rcode = dns.RcodeNameError
 	}
@@ -124,17 +151,41 @@ func (q *query) serveANY() (*dns.Msg, result) {
 	return q.recordReply(&dns.HINFO{Hdr: q.header(dns.TypeHINFO), Cpu: "RFC8482"})
 }
 
-// addAddresses adds a target's addresses to the additional section, all or none, because an RRset must be complete. a
-// is a buffer for A records.
-func (q *query) addAddresses(m *dns.Msg, a []dns.A, name string, r *answer.Route) {
+// serveTXT answers a name that has only TXT records, one for each line. A line may have several strings.
+func (q *query) serveTXT(lines func() [][]string) (*dns.Msg, result) {
+	if q.qtype == dns.TypeANY {
+		return q.serveANY()
+	}
+	if q.qtype != dns.TypeTXT {
+		return nil, resultNoData
+	}
+
+	var rrs []dns.RR
+	for _, line := range lines() {
+		for n, s := range line {
+			line[n] = s[:min(len(s), answer.MaxLine)]
+		}
+		rrs = append(rrs, &dns.TXT{Hdr: q.header(dns.TypeTXT), Txt: line})
+	}
+	if len(rrs) == 0 {
+		return nil, resultNoData
+	}
+	return q.recordReply(rrs...)
+}
+
+// addAddresses adds a target's addresses to the additional section, all or none, because an RRset must be complete.
+// The capacity of buffer saves allocations for A records.
+func (q *query) addAddresses(m *dns.Msg, buffer []dns.A, name string, r *answer.Route) {
 	if len(m.Extra)+len(r.V4)+len(r.V6) > maxAdditional {
 		return
 	}
+
 	header := dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: q.ttl}
 	for _, ip := range r.V4 {
-		a = append(a, dns.A{Hdr: header, A: ip})
-		m.Extra = append(m.Extra, &a[len(a)-1])
+		buffer = append(buffer, dns.A{Hdr: header, A: ip})
+		m.Extra = append(m.Extra, &buffer[len(buffer)-1])
 	}
+
 	header.Rrtype = dns.TypeAAAA
 	for _, ip := range r.V6 {
 		m.Extra = append(m.Extra, &dns.AAAA{Hdr: header, AAAA: ip})
@@ -147,23 +198,40 @@ func trimAdditional(m *dns.Msg, w dns.ResponseWriter, r *dns.Msg) {
 	if len(m.Extra) == 0 {
 		return
 	}
-	size := 17 + len(m.Question[0].Name)
-	if opt := r.IsEdns0(); opt != nil && m.IsEdns0() == nil {
-		size += dns.Len(opt) // the reply gets it, with some of its options
+
+	state := request.Request{W: w, Req: r}
+	if compressedSize(m, r) > state.Size() {
+		m.Extra = slices.DeleteFunc(m.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeOPT })
 	}
-	for _, rrs := range [...][]dns.RR{m.Answer, m.Extra} {
-		for _, rr := range rrs { // owner names compress to a two-byte pointer
+}
+
+// compressedSize estimates the bytes that the reply m to the request r takes on the wire.
+func compressedSize(m, r *dns.Msg) int {
+	const (
+		messageHeader  = 12
+		questionFields = 4                // type and class
+		namePointer    = 2                // an owner name after compression
+		recordHeader   = namePointer + 10 // with type, class, TTL and data length
+		srvFields      = 6                // priority, weight and port
+	)
+	nameSize := func(name string) int { return len(name) + 1 }
+
+	size := messageHeader + nameSize(m.Question[0].Name) + questionFields
+	if opt := r.IsEdns0(); opt != nil && m.IsEdns0() == nil {
+		size += dns.Len(opt) // CoreDNS adds the request's OPT record, with some of its options
+	}
+
+	for _, section := range [...][]dns.RR{m.Answer, m.Extra} {
+		for _, rr := range section {
 			switch rr := rr.(type) {
 			case *dns.A:
-				size += 16
+				size += recordHeader + net.IPv4len
 			case *dns.SRV:
-				size += 19 + len(rr.Target)
+				size += recordHeader + srvFields + nameSize(rr.Target)
 			default:
-				size += dns.Len(rr) - len(rr.Header().Name) + 1
+				size += dns.Len(rr) - nameSize(rr.Header().Name) + namePointer
 			}
 		}
 	}
-	if size > (&request.Request{W: w, Req: r}).Size() {
-		m.Extra = slices.DeleteFunc(m.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeOPT })
-	}
+	return size
 }

@@ -12,70 +12,125 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// serveScoped answers a name limited to a topology zone or region, from a decision over only the clusters and
-// endpoints there.
+// A scope limits a service's name to a topology zone or region:
+//
+//	us-west1-a.pin._zone.web.shop.global      only addresses in that zone
+//	us-west1.prefer._region.web.shop.global   addresses in that region, or the usual answer if it has none
+//
+// The form is that of "Zonal Names" in the README of CoreDNS's kubernetes plugin, which has _zone only.
+
+// serveScoped answers a name with a scope, from a decision over only the clusters and endpoints in that scope.
 func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	if q.qtype != dns.TypeA && q.qtype != dns.TypeAAAA && q.qtype != dns.TypeSRV && q.qtype != dns.TypeANY {
 		return nil, resultNoData
 	}
-	anchor := labelZone
-	if n.region {
-		anchor = labelRegion
-	}
-	there := &discovery.Entry{Key: d.Entry.Key}
-	for i, c := range d.Entry.Candidates {
-		if cluster >= 0 && i != cluster {
-			continue
-		}
-		if c.Service = q.serviceInScope(d, i, n); c.Service != nil {
-			there.Candidates = append(there.Candidates, c)
+
+	if entry := q.entryInScope(d, cluster, n); len(entry.Candidates) > 0 {
+		scoped := q.decider.Decide(entry)
+		if !n.prefer || isWorthPreferring(scoped, d) {
+			q.scopePrefix = n.pinPrefix()
+			if cluster != anyCluster {
+				cluster = 0 // it is the scoped entry's only candidate
+			}
+			return q.serveServiceName(scoped, cluster)
 		}
 	}
-	if len(there.Candidates) > 0 {
-		in := q.decider.Decide(there)
-		if !n.prefer || !in.All.Empty() && !in.Tunnelled() && (!inPanicMode(in) || inPanicMode(d)) {
-			q.scope = n.host + "." + labelPin + "." + anchor + "."
-			return q.serveServiceName(in, min(cluster, 0)) // if one cluster is meant, it is the first
-		}
-	}
+
 	if n.prefer {
 		return q.serveServiceName(d, cluster)
 	}
 	return nil, q.fail(resultNoData, causeOutOfScope)
 }
 
+// pinPrefix returns the labels that pin another name to this name's scope.
+func (n *name) pinPrefix() string {
+	level := labelZone
+	if n.isRegion {
+		level = labelRegion
+	}
+	return n.place + "." + labelPin + "." + level + "."
+}
+
+// isWorthPreferring reports whether a scope has addresses of its own, and is not down while the rest of the service is up.
+func isWorthPreferring(scoped, whole *answer.Decision) bool {
+	if scoped.All.Empty() || scoped.Tunnelled() {
+		return false
+	}
+	return !inPanicMode(scoped) || inPanicMode(whole)
+}
+
 // inPanicMode reports whether all selected clusters are known to be down.
 func inPanicMode(d *answer.Decision) bool {
 	return slices.ContainsFunc(d.All.Verdicts, func(v locality.Verdict) bool {
-		return v.In && (v.Reason == locality.ReasonPanic || v.Reason == locality.ReasonLastResort)
+		isDown := v.Reason == locality.ReasonPanic || v.Reason == locality.ReasonLastResort
+		return v.In && isDown
 	})
 }
 
-// serviceInScope returns the part of a cluster's service that is in a zone or region, or nil. A ClusterIP or gateway
-// routes to the whole cluster, so the whole service matches if the cluster is in that zone or has ready endpoints
-// there. Only services that resolve to their endpoints are filtered.
-func (q *query) serviceInScope(d *answer.Decision, i int, n name) *discovery.Service {
-	c, reach := &d.Entry.Candidates[i], d.Routes[i].Reach
-	var home discovery.Locality
-	if record := discovery.FindCluster(*q.link.Table().Records(), c.Cluster); record != nil {
-		home = record.Locality
-	}
-	there := strings.EqualFold(home.Region, n.host)
-	if !n.region {
-		elsewhere := func(zone string) bool { return !strings.EqualFold(cmp.Or(zone, home.Zone), n.host) }
-		if virtual := c.Service.Kind == discovery.KindClusterIP && len(c.Service.ClusterIPs) > 0; reach == locality.ByEndpoint || reach == locality.ByService && !virtual {
-			part := *c.Service
-			part.Endpoints = slices.DeleteFunc(slices.Clone(part.Endpoints), func(e discovery.Endpoint) bool { return !e.Ready || elsewhere(e.Zone) })
-			part.Counts = slices.DeleteFunc(slices.Clone(part.Counts), func(z discovery.ZoneCount) bool { return elsewhere(z.Zone) })
-			if len(part.Endpoints) == 0 {
-				return nil
-			}
-			return &part
+// entryInScope returns an entry with the parts of the queried clusters that are in the name's scope.
+func (q *query) entryInScope(d *answer.Decision, cluster int, n name) *discovery.Entry {
+	entry := &discovery.Entry{Key: d.Entry.Key}
+	for i, c := range d.Entry.Candidates {
+		if !isQueried(i, cluster) {
+			continue
 		}
-		there = !elsewhere("") || slices.ContainsFunc(c.Service.Counts, func(z discovery.ZoneCount) bool { return z.Ready > 0 && !elsewhere(z.Zone) })
+		c.Service = q.serviceInScope(c, d.Routes[i].Reach, n)
+		if c.Service != nil {
+			entry.Candidates = append(entry.Candidates, c)
+		}
 	}
-	if !there {
+	return entry
+}
+
+// serviceInScope returns the part of one cluster's service that is in the name's scope, or nil.
+func (q *query) serviceInScope(c discovery.Candidate, reach locality.Reach, n name) *discovery.Service {
+	var clusterLocality discovery.Locality
+	if record := discovery.FindCluster(*q.link.Table().Records(), c.Cluster); record != nil {
+		clusterLocality = record.Locality
+	}
+
+	if n.isRegion {
+		if strings.EqualFold(clusterLocality.Region, n.place) {
+			return c.Service
+		}
 		return nil
 	}
-	return c.Service
+
+	// An endpoint without a zone is in that of its cluster.
+	inScope := func(zone string) bool { return strings.EqualFold(cmp.Or(zone, clusterLocality.Zone), n.place) }
+	if resolvesToEndpoints(c.Service, reach) {
+		return filterByZone(c.Service, inScope)
+	}
+
+	// A ClusterIP or gateway routes to the whole cluster, so the service matches as a whole or not at all.
+	hasReadyInScope := func(z discovery.ZoneCount) bool { return z.Ready > 0 && inScope(z.Zone) }
+	if inScope(clusterLocality.Zone) || slices.ContainsFunc(c.Service.Counts, hasReadyInScope) {
+		return c.Service
+	}
+	return nil
+}
+
+// resolvesToEndpoints reports whether clients get the addresses of a service's endpoints.
+func resolvesToEndpoints(s *discovery.Service, reach locality.Reach) bool {
+	if reach == locality.ByService {
+		hasClusterIP := s.Kind == discovery.KindClusterIP && len(s.ClusterIPs) > 0
+		return !hasClusterIP
+	}
+	return reach == locality.ByEndpoint
+}
+
+// filterByZone returns a copy of a service with only its ready endpoints in scope, or nil if there are none.
+func filterByZone(s *discovery.Service, inScope func(zone string) bool) *discovery.Service {
+	filtered := *s
+	filtered.Endpoints = slices.DeleteFunc(slices.Clone(s.Endpoints), func(e discovery.Endpoint) bool {
+		return !e.Ready || !inScope(e.Zone)
+	})
+	filtered.Counts = slices.DeleteFunc(slices.Clone(s.Counts), func(z discovery.ZoneCount) bool {
+		return !inScope(z.Zone)
+	})
+
+	if len(filtered.Endpoints) == 0 {
+		return nil
+	}
+	return &filtered
 }

@@ -10,21 +10,24 @@ import (
 	clog "github.com/coredns/coredns/plugin/pkg/log"
 )
 
-// stopTimeout is how long the end of the process waits for the links: the
-// snapshot is written then. A Pod of deploy/ has 35 s, and CoreDNS's lameduck
-// takes 20 of them.
+// stopTimeout is how long the exiting process waits for its links to write their snapshots. A Pod of deploy/ has a grace
+// period of 35 s, and CoreDNS's lameduck takes 20 of them.
 const stopTimeout = 10 * time.Second
 
-// reloadWait is how long a reload waits for a new table. The largest takes 3 s, and a watcher that doesn't answer 5 s more.
+// reloadWait is how long a reload waits for a new table. The largest table takes 3 s, and an unresponsive watcher adds
+// 5 s. Tests shorten it.
 var reloadWait = 10 * time.Second
 
 func init() { plugin.Register(pluginName, setup) }
 
+// setup parses a stanza, adds its handler to the plugin chain, and starts its link to the watchers with the server.
 func setup(c *caddy.Controller) error {
-	config, corefile := dnsserver.GetConfig(c), c.Context()
+	config := dnsserver.GetConfig(c)
+	thisCorefile := c.Context()
 	if config.Debug {
 		clog.D.Set() // CoreDNS sets it only after the snapshot has been read
 	}
+
 	s, err := parse(c)
 	if err != nil {
 		return plugin.Error(pluginName, err)
@@ -33,50 +36,63 @@ func setup(c *caddy.Controller) error {
 	if err != nil {
 		return plugin.Error(pluginName, c.Errf("%v", err))
 	}
+
 	p := newIsthmus(s, shared, defaultMetrics(), rand.Uint64)
 	config.AddPlugin(func(next plugin.Handler) plugin.Handler {
-		if shared.steerer != nil {
+		if s.link.isPublished {
 			return newPublishedServer(s, shared.steerer)
 		}
 		p.Next = next
 		return p
 	})
+
 	c.OnStartup(func() error {
-		links.acquire(shared, corefile)
-		if err := links.waitForTable(shared, corefile); err != nil {
+		links.acquire(shared, thisCorefile)
+		if err := links.waitForTable(shared, thisCorefile); err != nil {
 			return plugin.Error(pluginName, err)
 		}
-		// All plugins of the server block are there now, also those after us.
+
+		// Only now are all plugins of the server block set up, including those after this one.
 		p.server = serverAddresses(config.ListenHosts)
-		p.metadata = config.Handler("metadata") != nil
+		p.hasMetadata = config.Handler("metadata") != nil
+
 		if s.link.insecure {
 			log.Warningf("Link to watchers %s is neither encrypted nor authenticated (insecure)", s.link.watchers)
 		}
 		return nil
 	})
-	reload := false // of this Corefile, by another one
+	releaseLinksOnStop(c, thisCorefile)
+	return nil
+}
+
+// releaseLinksOnStop releases a Corefile's links when a reload has replaced it, or when the process exits.
+func releaseLinksOnStop(c *caddy.Controller, this corefile) {
+	isThis := func(user corefile) bool { return user == this }
+	isOther := func(user corefile) bool { return user != this }
+
+	isReloading := false
 	c.OnRestart(func() error {
-		reload = true
+		isReloading = true
 		return nil
 	})
 	c.OnRestartFailed(func() error {
-		reload = false
-		links.release(func(user caddy.Context) bool { return user != corefile })
+		isReloading = false
+		links.release(isOther) // CoreDNS drops the failed Corefile without stopping it
 		return nil
 	})
-	release := func() { links.release(func(user caddy.Context) bool { return user == corefile }) }
+
 	c.OnShutdown(func() error {
-		if reload { // otherwise queries are still answered, for as long as health's lame duck lasts
-			release()
+		// An exiting process still needs its links: it answers queries during the health plugin's lameduck.
+		if isReloading {
+			links.release(isThis)
 		}
 		return nil
 	})
 	c.OnFinalShutdown(func() error {
-		release()
+		links.release(isThis)
 		if err := links.wait(stopTimeout); err != nil {
 			return plugin.Error(pluginName, err)
 		}
 		return nil
 	})
-	return nil
 }

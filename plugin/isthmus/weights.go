@@ -9,7 +9,8 @@ import (
 )
 
 // SRV, SVCB and HTTPS records carry the result of routing, not its inputs. All selected clusters have one priority,
-// even if they are in several tiers, and their weights are their shares. Standbys follow, tier by tier.
+// even if they are in several tiers, and their weights are their shares. Standbys, which get no traffic while the
+// selected clusters serve it, follow tier by tier. A tier is a group of equally near clusters.
 
 const (
 	// servingWeight is the sum of the SRV weights at the first priority. HAProxy divides weights by 256, so it would
@@ -19,11 +20,13 @@ const (
 	// such a target the least traffic that it can, 1/256 of that of the selected clusters. With weight 0, it could not
 	// fail over by its own health checks.
 	maxStandbyWeight = 255
+	// equalWeight is the weight of SRV records that carry no shares, as in CoreDNS's kubernetes plugin.
+	equalWeight = 100
 	// roundingError keeps a weight that is a whole number from being rounded down to the next one.
 	roundingError = 1e-6
 )
 
-// standing is the place of a cluster among the targets of an answer.
+// standing is a cluster's priority and share among the targets of an answer.
 type standing struct {
 	priority int
 	// share is relative to the other clusters with that priority, in the unit of locality.Verdict.Weight.
@@ -33,37 +36,44 @@ type standing struct {
 // nearestSelected returns the verdict of a selected cluster in the nearest tier, or nil if the plan is empty.
 func nearestSelected(plan *locality.Plan) (nearest *locality.Verdict) {
 	for i := range plan.Verdicts {
-		if v := &plan.Verdicts[i]; v.In && (nearest == nil || v.Priority < nearest.Priority) {
+		v := &plan.Verdicts[i]
+		isNearer := nearest == nil || v.Priority < nearest.Priority
+		if v.In && isNearer {
 			nearest = v
 		}
 	}
 	return nearest
 }
 
-// standingOf returns the standing of a cluster that is selected or on standby. A standby keeps its tier. That is a later
-// one, unless its gateway is up on secondary ports only: it then keeps its part of the traffic to those ports.
+// standingOf returns the standing of a cluster that is selected or on standby.
 func standingOf(v, nearest *locality.Verdict) standing {
 	if !v.In {
+		// A standby keeps the priority of its tier, usually a later one. If it is on standby because its gateway is up on
+		// secondary ports only, it thus keeps its part of the traffic to those ports.
 		return standing{priority: v.Priority, share: float64(v.Weight)}
 	}
+
+	// The share is converted to a weight, so that it compares with that of such a standby.
 	return standing{priority: nearest.Priority, share: v.Share / nearest.Share * float64(nearest.Weight)}
 }
 
 // assignWeights sets the SRV weights of targets. If no selected cluster has the queried port, the nearest standbys
 // serve it, and get the large weights.
-func assignWeights(all []srvTarget) {
-	var totals [locality.MaxPriorities]float64
-	first := len(totals)
-	for i := range all {
-		totals[all[i].priority] += all[i].share
-		first = min(first, all[i].priority)
+func assignWeights(targets []srvTarget) {
+	var totals [locality.MaxPriorities]float64 // the sum of the shares at each priority
+	first := len(totals)                       // the lowest priority in use
+	for i := range targets {
+		totals[targets[i].priority] += targets[i].share
+		first = min(first, targets[i].priority)
 	}
-	for i := range all {
-		t := &all[i]
+
+	for i := range targets {
+		t := &targets[i]
 		sum := float64(servingWeight)
 		if t.priority != first {
 			sum = min(totals[t.priority], maxStandbyWeight)
 		}
+
 		// Rounding two halves up would make their sum overflow 16 bits. No weight becomes 0, which means "a very small
 		// chance of being selected" (RFC 2782).
 		t.weight = uint16(max(1, sum*t.share/totals[t.priority]+roundingError))
@@ -71,20 +81,21 @@ func assignWeights(all []srvTarget) {
 }
 
 // stickTo gives all weight to the targets with one name, if there are any, for a client with affinity.
-func stickTo(all []srvTarget, target string) {
+func stickTo(targets []srvTarget, name string) {
 	ports := 0
-	for i := range all {
-		if all[i].target == target {
+	for i := range targets {
+		if targets[i].name == name {
 			ports++
 		}
 	}
 	if ports == 0 {
 		return
 	}
-	for i := range all {
-		t := &all[i]
+
+	for i := range targets {
+		t := &targets[i]
 		t.weight = 0
-		if t.target == target {
+		if t.name == name {
 			t.weight = uint16(servingWeight / ports)
 			t.order = 0
 		}
@@ -92,21 +103,22 @@ func stickTo(all []srvTarget, target string) {
 }
 
 // sortTargets orders targets by priority, and then by their weighted shuffle.
-func sortTargets(all []srvTarget) {
-	slices.SortFunc(all, func(x, y srvTarget) int {
+func sortTargets(targets []srvTarget) {
+	slices.SortFunc(targets, func(x, y srvTarget) int {
 		return cmp.Or(cmp.Compare(x.priority, y.priority), cmp.Compare(x.order, y.order))
 	})
 }
 
-// rankServing gives each of the sorted targets at the first priority one of its own, and moves the others back. SVCB
-// and HTTPS records have no weight, and clients choose evenly among those of one priority (RFC 9460 section 2.4.1). So
-// the shares apply across answers, as they do for addresses.
-func rankServing(all []srvTarget) {
-	first, rank := all[0].priority, -1
-	for i := range all {
-		if all[i].priority == first {
-			rank++
+// spreadFirstPriority gives consecutive priorities to the sorted targets at the first one, and moves the others back.
+// SVCB and HTTPS records have no weight: clients choose evenly within a priority (RFC 9460 section 2.4.1). With the
+// shuffle as priorities, the shares apply across answers, as they do for addresses.
+func spreadFirstPriority(targets []srvTarget) {
+	first := targets[0].priority
+	shift := 0
+	for i := range targets {
+		if i > 0 && targets[i].priority == first {
+			shift++
 		}
-		all[i].priority += rank
+		targets[i].priority += shift
 	}
 }

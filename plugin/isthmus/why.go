@@ -12,44 +12,59 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
+// Two diagnostic names explain the plugin's answers in TXT records: _why.NAME says why each cluster of a service is
+// selected or not, and _clusters.ZONE lists the known clusters.
+
 // maxLines limits the TXT records of a diagnostic answer. More do not fit into a message.
 const maxLines = 256
 
-// serveWhy answers _why names with a line for each cluster, the selected ones first.
+// serveWhy answers _why.SERVICE.NAMESPACE with a line for each cluster, the selected ones first.
 func (q *query) serveWhy(e *discovery.Entry) (*dns.Msg, result) {
 	return q.serveTXT(func() [][]string { return whyLines(q.decider.Why(e)) })
 }
 
-// serveWhyOfParent answers _why before any other name of a service, such as that of a cluster or a member, or one in an MCS zone.
+// serveWhyOfParent answers _why.PARENT, where PARENT is any other name of a service, such as that of a cluster or a
+// member, or one in an MCS zone.
 func (q *query) serveWhyOfParent() (*dns.Msg, result) {
-	parent := query{Isthmus: q.Isthmus, from: q.from, req: q.req, zone: q.zone, qtype: dns.TypeNULL} // that type draws no cluster
-	parent.name = strings.TrimPrefix(q.name, labelWhy+".")
+	parent := query{
+		Isthmus:    q.Isthmus,
+		clientAddr: q.clientAddr,
+		req:        q.req,
+		zone:       q.zone,
+		name:       strings.TrimPrefix(q.name, labelWhy+"."),
+		qtype:      dns.TypeNULL, // finds the service without drawing a cluster
+	}
 	if strings.HasPrefix(parent.name, labelWhy+".") {
 		return nil, resultNXDomain
 	}
+
 	_, res := parent.resolve()
-	isOfService := parent.decision != nil && res != resultNXDomain
-	if !isOfService && parent.cause == "" {
+	belongsToService := parent.decision != nil && res != resultNXDomain
+	if !belongsToService && parent.cause == "" {
 		return nil, resultNXDomain
 	}
-
-	return q.serveTXT(func() (lines [][]string) {
-		if n := parseName(q.zone.relative(parent.name)); n.kind == nameScope && !n.prefer {
-			lines = append(lines, []string{"pin gives only addresses in " + n.host + ", and none behind the tunnel: otherwise use prefer"})
-		}
-		if d := parent.decision; d != nil && q.zone.kind == zoneMCS && q.isHeadless(d.Entry) {
-			lines = append(lines, []string{"in this zone, a headless service has the members of clusters on standby too"})
-		}
-
-		e, err := q.decider.Explain(answer.Question{Name: parent.name})
-		if err != nil {
-			return append(lines, []string{err.Error()})
-		}
-		return append(lines, whyLines(e.Candidates)...)
-	})
+	return q.serveTXT(parent.explainName)
 }
 
-// remedies are for the reasons that package answer gives no problem, by their labels.
+// explainName returns the TXT lines for a resolved query: notes on the form of its name, then a line for each cluster.
+func (q *query) explainName() (lines [][]string) {
+	if n := parseName(q.zone.relative(q.name)); n.kind == nameScope && !n.prefer {
+		note := "pin gives only addresses in " + n.place + ", and none behind the tunnel: otherwise use prefer"
+		lines = append(lines, []string{note})
+	}
+	if q.decision != nil && q.zone.kind == zoneMCS && q.isHeadless(q.decision.Entry) {
+		lines = append(lines, []string{"in this zone, a headless service has the members of clusters on standby too"})
+	}
+
+	explanation, err := q.decider.Explain(answer.Question{Name: q.name})
+	if err != nil {
+		return append(lines, []string{err.Error()})
+	}
+	return append(lines, whyLines(explanation.Candidates)...)
+}
+
+// remedies say what to do about an unusable cluster, by the label of its reason. They cover the reasons for which
+// package answer describes no problem.
 var remedies = map[string]string{
 	locality.ReasonNoReady.Label():    "start or repair its servers in that cluster",
 	locality.ReasonNoAddress.Label():  "run `isthmus status` in that cluster",
@@ -65,7 +80,9 @@ func whyLines(clusters []answer.Explained) (lines [][]string) {
 		if c.Problem != "" {
 			line = append(line, c.Problem)
 		}
-		if remedy := remedies[c.Reason]; remedy != "" && clusters[0].State != "in" {
+
+		noneSelected := clusters[0].State != "in" // selected clusters come first
+		if remedy := remedies[c.Reason]; remedy != "" && noneSelected {
 			line = append(line, remedy)
 		}
 		lines = append(lines, line)
@@ -77,40 +94,26 @@ func whyLines(clusters []answer.Explained) (lines [][]string) {
 func (q *query) serveClusters() (*dns.Msg, result) {
 	return q.serveTXT(func() (lines [][]string) {
 		states := q.link.Table().Clusters()
-		for _, s := range states[:min(len(states), maxLines)] {
-			c := s.Cluster
-			end := fmt.Sprintf(" version=%d.%d age=%s services=%d gateways=%s", s.Version.Epoch, s.Version.Seq, q.decider.Age(c.Name), s.Services, q.decider.GatewaysUp(c))
-			if c.Drained {
-				end += " drained=true"
-			}
-			start := fmt.Sprintf("%s locality=%s network=%s", c.Name, cmp.Or(c.Locality.String(), "-"), cmp.Or(c.Network, "-"))
-			// Truncate the user-defined part, so that a long locality hides nothing else.
-			if limit := answer.MaxLine - len(end); len(start) > limit {
-				start = start[:limit-len("...")] + "..."
-			}
-			lines = append(lines, []string{start + end})
+		for _, state := range states[:min(len(states), maxLines)] {
+			lines = append(lines, []string{q.describeCluster(state)})
 		}
 		return lines
 	})
 }
 
-// serveTXT answers a name that has only TXT records, one for each line. A line may have several strings.
-func (q *query) serveTXT(lines func() [][]string) (*dns.Msg, result) {
-	if q.qtype == dns.TypeANY {
-		return q.serveANY()
+// describeCluster returns a cluster's line, which fits into one TXT string.
+func (q *query) describeCluster(state discovery.ClusterState) string {
+	c := state.Cluster
+	status := fmt.Sprintf(" version=%d.%d age=%s services=%d gateways=%s",
+		state.Version.Epoch, state.Version.Seq, q.decider.Age(c.Name), state.Services, q.decider.GatewaysUp(c))
+	if c.Drained {
+		status += " drained=true"
 	}
-	if q.qtype != dns.TypeTXT {
-		return nil, resultNoData
+
+	// Truncate the user-defined part, so that a long locality does not hide the status.
+	identity := fmt.Sprintf("%s locality=%s network=%s", c.Name, cmp.Or(c.Locality.String(), "-"), cmp.Or(c.Network, "-"))
+	if limit := answer.MaxLine - len(status); len(identity) > limit {
+		identity = identity[:limit-len("...")] + "..."
 	}
-	var rrs []dns.RR
-	for _, line := range lines() {
-		for n, s := range line {
-			line[n] = s[:min(len(s), answer.MaxLine)]
-		}
-		rrs = append(rrs, &dns.TXT{Hdr: q.header(dns.TypeTXT), Txt: line})
-	}
-	if len(rrs) == 0 {
-		return nil, resultNoData
-	}
-	return q.recordReply(rrs...)
+	return identity + status
 }

@@ -9,13 +9,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// zoneKind is whose rules the names of a zone follow.
+// zoneKind says which naming scheme a zone follows.
 type zoneKind uint8
 
 const (
-	zonePlain   zoneKind = iota // ours: svc.ns; see name.go
-	zoneMCS                     // KEP-1645's: svc.ns.svc; see mcs.go
-	zoneReverse                 // addresses under in-addr.arpa and ip6.arpa; see reverse.go
+	zonePlain   zoneKind = iota // SERVICE.NAMESPACE.global: see name.go
+	zoneMCS                     // SERVICE.NAMESPACE.svc.clusterset.local, of the Multi-Cluster Services API: see mcs.go
+	zoneReverse                 // addresses under in-addr.arpa and ip6.arpa: see reverse.go
 )
 
 // zone is a domain that a stanza answers for.
@@ -29,16 +29,20 @@ type zone struct {
 	forward *zone
 }
 
-func newZone(kind zoneKind, origin string, names *zone) *zone {
-	z := &zone{kind: kind, origin: origin, forward: names, server: labelServer + "." + labelDNS + "." + origin, mailbox: "hostmaster." + origin}
-	if kind == zoneReverse { // it has PTR records and nothing else
-		z.server, z.mailbox = names.server, names.mailbox
+func newZone(kind zoneKind, origin string, forward *zone) *zone {
+	z := &zone{
+		kind:    kind,
+		origin:  origin,
+		server:  labelServer + "." + labelDNS + "." + origin,
+		mailbox: "hostmaster." + origin,
+		forward: forward,
+	}
+	if kind == zoneReverse { // it has no address records, so its name server is in the forward zone
+		z.server = forward.server
+		z.mailbox = forward.mailbox
 	}
 	return z
 }
-
-// isReverse reports whether a zone is below in-addr.arpa or ip6.arpa.
-func isReverse(origin string) bool { return isSubdomain(arpa4, origin) || isSubdomain(arpa6, origin) }
 
 // relative returns the name relative to the zone without the trailing dot, "" for the
 // zone itself.
@@ -49,15 +53,18 @@ func (z *zone) relative(name string) string {
 	return name[:len(name)-len(z.origin)-1]
 }
 
-// mayAlias reports whether a service may have an alias (lower case, no trailing dot, at or
-// below the end of a name in the zone) here: not the zone's own names, and nothing so deep
-// that the table doesn't know the domains above it.
-func (z *zone) mayAlias(host string) bool {
+// allowsAlias reports whether the zone serves a host name as a service's alias. The host is a suffix of a name in the
+// zone, in lower case and without the trailing dot.
+func (z *zone) allowsAlias(host string) bool {
 	if len(host) <= len(z.origin) {
-		return false
+		return false // at or above the apex
 	}
-	rest := host[:len(host)-len(z.origin)]
-	return rest != labelVersion && rest != labelServer+"."+labelDNS && strings.Count(rest, ".") <= discovery.AliasParents
+
+	relative := host[:len(host)-len(z.origin)]
+	isReserved := relative == labelVersion || relative == labelServer+"."+labelDNS
+
+	// The table knows only so many parent domains of an alias. Further ones would get NXDOMAIN despite a name below them.
+	return !isReserved && strings.Count(relative, ".") <= discovery.AliasParents
 }
 
 // zones are the zones of a stanza.
@@ -68,15 +75,16 @@ type zones []*zone
 func (zs zones) match(name string) *zone {
 	var found *zone
 	for _, z := range zs {
-		if (found == nil || len(z.origin) > len(found.origin)) && isSubdomain(z.origin, name) {
+		isLonger := found == nil || len(z.origin) > len(found.origin)
+		if isLonger && isSubdomain(z.origin, name) {
 			found = z
 		}
 	}
 	return found
 }
 
-// parentSide returns the zone that has the DS record of a zone's own name: the one above,
-// if it is among the zones as well (RFC 4035 section 3.1.4.1).
+// parentSide returns the zone that answers a DS query for a name in z. For the apex, that is the parent zone, if the
+// stanza serves it too (RFC 4035 section 3.1.4.1).
 func (zs zones) parentSide(z *zone, name string) *zone {
 	if name == z.origin {
 		if parent := zs.match(name[strings.IndexByte(name, '.')+1:]); parent != nil {
@@ -96,7 +104,15 @@ func isSubdomain(origin, name string) bool {
 	if !strings.HasSuffix(name, origin) {
 		return false
 	}
-	i := len(name) - len(origin)
-	// The byte before may be a dot that is part of a label ("a\.global.").
-	return i == 0 || name[i-1] == '.' && (strings.IndexByte(name, '\\') < 0 || dns.IsSubDomain(origin, name))
+
+	start := len(name) - len(origin)
+	if start == 0 {
+		return true
+	}
+	if name[start-1] != '.' {
+		return false
+	}
+
+	// An escaped dot is part of a label ("a\.global."), so a name with a backslash needs the full comparison.
+	return strings.IndexByte(name, '\\') < 0 || dns.IsSubDomain(origin, name)
 }

@@ -1,0 +1,92 @@
+package isthmus
+
+import (
+	"github.com/miekg/dns"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+)
+
+// In MCS zones and behind the tunnel, single clusters have no names with addresses, so the target of an SRV record is
+// the service itself. A client resolves that target with another query, which may draw another cluster. The record can
+// therefore only carry a common port: one that is the same in all selected clusters.
+
+// serveCommonPorts answers with a record for each common port that the name asks for.
+func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) {
+	// The target's addresses are drawn as for an A and an AAAA query.
+	plan4, plan6 := d.Plan(false), d.Plan(true)
+	random := q.random()
+	cluster4 := q.pickCluster(plan4, random)
+	cluster6 := q.pickCluster(plan6, random)
+	if cluster4 == noCluster && cluster6 == noCluster {
+		return nil, q.emptyResult(d, anyCluster)
+	}
+
+	route := &answer.Route{Reach: locality.ByService}
+	if cluster4 != noCluster {
+		route.V4 = q.routeTo(d, cluster4, false).V4
+		q.stale = plan4.Verdicts[cluster4].Stale
+	}
+	if cluster6 != noCluster {
+		route.V6 = q.routeTo(d, cluster6, true).V6
+		q.stale = q.stale || plan6.Verdicts[cluster6].Stale
+	}
+
+	serviceName := string(d.Entry.Key) + "." + q.zone.origin
+	if q.zone.kind == zoneMCS {
+		serviceName = string(d.Entry.Key) + "." + labelSvc + "." + q.zone.origin
+	}
+
+	var targets []srvTarget
+	for _, p := range q.portsForType(n, route, d.Entry.Ports(), d.Entry.Candidates) {
+		if q.qtype != dns.TypeHTTPS && !n.matchesPort(p) {
+			continue
+		}
+		if port := commonPort(d, &p); port != 0 && !containsPort(targets, port) {
+			targets = append(targets, srvTarget{name: serviceName, route: route, port: port, weight: equalWeight})
+		}
+	}
+	if len(targets) == 0 {
+		return nil, resultNoData
+	}
+	return q.targetReply(targets), resultAnswer
+}
+
+// commonPort returns the number by which clients reach a port in all selected clusters and both IP families. It is 0 if
+// the numbers differ, or a cluster lacks the port.
+func commonPort(d *answer.Decision, p *discovery.Port) (common uint16) {
+	for cluster := range d.Routes {
+		for _, v6 := range []bool{false, true} {
+			verdicts := d.Plan(v6).Verdicts
+			isSelected := cluster < len(verdicts) && verdicts[cluster].In
+			if !isSelected {
+				continue
+			}
+
+			port := portInCluster(d, cluster, v6, p)
+			differs := common != 0 && port != common
+			if port == 0 || differs {
+				return 0
+			}
+			common = port
+		}
+	}
+	return common
+}
+
+// portInCluster returns the number by which clients reach a port in one cluster, or 0 if they cannot.
+func portInCluster(d *answer.Decision, cluster int, v6 bool, p *discovery.Port) uint16 {
+	route := &d.Routes[cluster]
+	if d.To(cluster, v6) != route {
+		return p.Port // clients get a virtual IP, which has all ports of the service
+	}
+
+	ports := d.Entry.Candidates[cluster].Service.Ports
+	for i := range ports {
+		if ports[i].Name == p.Name && ports[i].Protocol == p.Protocol {
+			return route.Port(&ports[i])
+		}
+	}
+	return 0
+}
