@@ -91,12 +91,18 @@ vet: ## type-check all code, tests included
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
+# What a new reader opens first. test/tools/dense checks these files whole, and others where they have changed.
+CORE_PACKAGES := plugin/isthmus discovery discovery/answer discovery/locality discovery/probe internal/routing/route gossip \
+  gossip/replica/internal/store gossip/replica/internal/publisher internal/watcher internal/watcher/monitor
+CORE_FILES = $(filter-out %_test.go,$(wildcard $(CORE_PACKAGES:%=%/*.go))) discovery/kube/records.go discovery/export/export.go
+
 # The linter yields to tests that run beside it.
 lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
 	GOGC=400 GOMEMLIMIT=6GiB nice -n 19 test/tools/lint $(LINT)
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(GO) run ./test/tools/dense $(notdir $(PREVIOUS))
+	@$(GO) run ./test/tools/dense $$(git hash-object -t tree /dev/null) $(CORE_FILES)
 	$(ACTIONLINT) .github/workflows/*.yaml
 	$(BUF) lint
 	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \

@@ -1,8 +1,9 @@
 // Command dense reports hard-to-read forms of Go in the lines that are new or changed since a commit:
 //
-//	go run ./test/tools/dense COMMIT
+//	go run ./test/tools/dense COMMIT [PATHSPEC...]
 //
-// It looks at tracked files, including their uncommitted changes. CONTRIBUTING.md lists the forms.
+// It looks at tracked files, including their uncommitted changes. With Git's empty tree for COMMIT, it checks whole files.
+// CONTRIBUTING.md lists the forms.
 package main
 
 import (
@@ -22,10 +23,16 @@ import (
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("dense: ")
-	if len(os.Args) != 2 {
-		log.Fatal("usage: dense COMMIT")
+	if len(os.Args) < 2 {
+		log.Fatal("usage: dense COMMIT [PATHSPEC...]")
 	}
-	git := exec.Command("git", "diff", "--no-ext-diff", "--no-color", "--no-prefix", "--find-renames", "--unified=0", os.Args[1], "--", "*.go")
+	commit, paths := os.Args[1], os.Args[2:]
+	if len(paths) == 0 {
+		paths = []string{"*.go"}
+	}
+
+	git := exec.Command("git", "diff", "--no-ext-diff", "--no-color", "--no-prefix", "--find-renames", "--unified=0", commit, "--")
+	git.Args = append(git.Args, paths...)
 	git.Stderr = os.Stderr
 	diff, err := git.Output()
 	if err != nil {
