@@ -71,7 +71,7 @@ func readSourceDirs() error {
 	})
 }
 
-// layers are those of ARCHITECTURE.md, from the top. An entry includes the packages below it that have no entry of their own.
+// layers are listed from the top. An entry includes the packages below it that have no entry of their own.
 var layers = []string{
 	"test",
 	"cmd",
@@ -93,7 +93,7 @@ func layerOf(t *testing.T, name string) int {
 			return i
 		}
 	}
-	require.FailNow(t, "a new package: add it to a layer here and in ARCHITECTURE.md", name)
+	require.FailNow(t, "a new package: add it to a layer", name)
 	return 0
 }
 
