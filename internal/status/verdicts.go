@@ -68,7 +68,8 @@ func (f *findings) checkCoverage() {
 	}
 }
 
-// checkHeldServices names the services that keep a cluster without any sign of life, because they may have one writer.
+// checkHeldServices names the services that keep a cluster without any sign of life, because they may have one writer or have
+// no alternative. These are notes: only gossip may be lost, and ClusterUnreachable reports that.
 func (f *findings) checkHeldServices() {
 	isUnheard := func(cluster string) bool {
 		verdict, _ := f.state.Checks.Verdict(cluster)
@@ -78,14 +79,20 @@ func (f *findings) checkHeldServices() {
 		return
 	}
 
-	held := map[string][]string{}
+	held := map[string][]string{} // by cluster
+	var unconfirmed []string
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		if len(e.Candidates) < 2 || !route.MayHaveOneWriter(e) {
+		if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return isUnheard(c.Cluster) }) {
 			return true
 		}
 		for i, c := range f.state.Decider.Candidates(e) {
-			if c.Health.Evidence == pathhealth.ByHeartbeats && f.state.Decider.Decide(e).All.Verdicts[i].In {
+			if c.Health.Evidence != pathhealth.ByHeartbeats || !f.state.Decider.Decide(e).All.Verdicts[i].In {
+				continue
+			}
+			if len(e.Candidates) > 1 && route.MayHaveOneWriter(e) {
 				held[c.Cluster] = append(held[c.Cluster], pathOf(e.Key))
+			} else {
+				unconfirmed = append(unconfirmed, pathOf(e.Key))
 			}
 		}
 		return true
@@ -98,6 +105,12 @@ func (f *findings) checkHeldServices() {
 				"%s still gets the traffic of %s: no check can tell whether it is lost, and heartbeats alone never move a service with "+
 					"priorities or a failover delay", c.Name, finding.JoinFirst(names))
 		}
+	}
+	if len(unconfirmed) > 0 {
+		slices.Sort(unconfirmed)
+		f.note(finding.ServiceUnconfirmed, f.Cluster, "test them from a client. `isthmus explain` names their clusters",
+			"services may be unavailable, because their clusters send no heartbeat, no check gets a reply, and none can take over: %s",
+			finding.JoinFirst(slices.Compact(unconfirmed)))
 	}
 }
 

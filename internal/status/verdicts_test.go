@@ -125,3 +125,13 @@ func TestForecastOfALostCluster(t *testing.T) {
 		})
 	}
 }
+
+func TestUncheckedServiceWithoutAlternativeIsANote(t *testing.T) {
+	before, after := loseEast(t, []*discovery.Service{exportOf(1, 1, discovery.UDP)}, exportOf(2, 2, discovery.UDP))
+	require.NotContains(t, fmt.Sprint(assess(before).Notes), "ServiceUnconfirmed")
+
+	got := assess(after)
+	require.Contains(t, fmt.Sprint(got.Notes), "none can take over: shop/s1 ")
+	require.NotContains(t, fmt.Sprint(got.Problems), "shop/s1")
+	require.Empty(t, got.Unavailable)
+}

@@ -92,6 +92,7 @@ const (
 	EndpointsUnreachable Code = "EndpointsUnreachable"
 	ChecksLimited        Code = "ChecksLimited"
 	FailoverHeld         Code = "FailoverHeld"
+	ServiceUnconfirmed   Code = "ServiceUnconfirmed"
 )
 
 // Clusters that need an upgrade.

@@ -117,7 +117,7 @@ func (o *oracle) requireTrueReports() {
 		n.text = string(n.key()) + ".global." // an MCS zone has the members of all clusters
 		o.requireSameAddresses(n, &e)
 		if o.isUnusable(n) {
-			require.True(o.t, isNamed(&report, n), "status lacks %s: %+v, %+v", n.text, report.Problems, report.Notes)
+			require.True(o.t, o.isNamed(&report, n), "status lacks %s: %+v, %+v", n.text, report.Problems, report.Notes)
 		}
 	}
 }
@@ -156,12 +156,18 @@ func (o *oracle) isUnusable(n name) bool {
 }
 
 // isNamed reports whether status names an unusable service, or has no room for it after others like it.
-func isNamed(report *api.Status, n name) bool {
+func (o *oracle) isNamed(report *api.Status, n name) bool {
 	if report.MoreUnavailable > 0 || slices.ContainsFunc(report.Unavailable, func(s impact.Service) bool { return s.Name == n.key() }) {
 		return true
 	}
+
+	// Without a check, the watcher cannot tell a lost cluster from lost gossip, so it can only call the service unconfirmed.
+	hasOnlyHeartbeats := slices.ContainsFunc(n.exports, func(e *export) bool {
+		return o.active.Load().breaks(e, e.addrs[0]) && o.deadline(e, e.addrs[0]) == outByHeartbeats
+	})
 	return slices.ContainsFunc(report.Notes, func(p api.Problem) bool {
-		isAboutOutage := p.Code == finding.ServiceDormant || p.Code == finding.QuotaExceeded
+		isUnconfirmed := hasOnlyHeartbeats && p.Code == finding.ServiceUnconfirmed
+		isAboutOutage := p.Code == finding.ServiceDormant || p.Code == finding.QuotaExceeded || isUnconfirmed
 		isFull := strings.Count(p.Text, "/") == 3
 		return isAboutOutage && (isFull || strings.Contains(p.Text, fmt.Sprint(n.namespace, "/s", n.number)))
 	})
