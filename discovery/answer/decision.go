@@ -71,6 +71,7 @@ type Decision struct {
 	shares        shareip.Shares // how the clusters behind the virtual IP should divide its connections
 	shareIPs      []Route        // in the order of Routes; nil unless DNS draws among share IPs
 	perRequest    bool           // the tunnel routes each HTTP request
+	awaitsVirtual bool           // local clients need a virtual IP to enter the tunnel, and have none
 }
 
 // noCluster is the index of a cluster that is not among the candidates.

@@ -64,6 +64,8 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 	}
 	if o.In {
 		ex.decision.explainAnswers(cluster, &x)
+	} else if ex.traffic == nil && !ex.decision.tunnelDecides() { // it may have taken over in one IP family
+		x.Addresses = strings.Join(ex.decision.addressesOf(cluster), ",")
 	}
 
 	// These steps may replace the reason, the rule or the problem, so the last one that applies wins.

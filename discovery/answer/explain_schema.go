@@ -92,7 +92,7 @@ type Explained struct {
 
 	// VirtualIP is the address by which clients reach the cluster; absent if they get the cluster's addresses.
 	VirtualIP string `json:"virtualIP,omitempty"`
-	// Addresses are the first addresses that clients get for a selected cluster, separated by commas.
+	// Addresses are the first addresses that clients get for the cluster, separated by commas.
 	Addresses string `json:"addresses,omitempty"`
 	// Why says all of this in one line:
 	//

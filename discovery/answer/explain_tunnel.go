@@ -30,10 +30,13 @@ func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) 
 	return hops, via
 }
 
-// lacksVirtualIP reports whether a selected cluster is behind the tunnel, and local clients have no virtual IP for it.
+// lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP for it.
 func (ex *explainer) lacksVirtualIP(cluster int) bool {
 	d := ex.decision
-	needsVirtualIP := d.Routes[cluster].Reach == locality.ByTunnel && d.All.Verdicts[cluster].In && !ex.isElsewhere
+	verdict := d.All.Verdicts[cluster]
+	isBypassed := d.bypassesTunnel() && verdict.Tier != locality.TierOut
+	isWanted := verdict.In || isBypassed
+	needsVirtualIP := d.Routes[cluster].Reach == locality.ByTunnel && isWanted && !ex.isElsewhere
 	return needsVirtualIP && !d.HasVirtualIP()
 }
 

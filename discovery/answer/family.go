@@ -42,15 +42,18 @@ func (d *Decision) Plan(v6 bool) *locality.Plan {
 // Targets returns the plan that SRV, SVCB and HTTPS records carry. Each target is one cluster with its own addresses,
 // so dual-stack clients reach all of them.
 func (d *Decision) Targets() *locality.Plan {
-	if d.clients.HaveBoth() {
+	if d.clients.HaveBoth() || d.tunnelDecides() {
 		return d.All
 	}
 	return d.effectivePlan()
 }
 
-// effectivePlan returns All, less the clusters that lack the family in which clients connect.
+// effectivePlan returns All, less the clusters that lack the family in which clients connect, or a virtual IP.
 func (d *Decision) effectivePlan() *locality.Plan {
 	primary := d.familyPlan(d.primaryV6)
+	if d.bypassesTunnel() {
+		return primary
+	}
 	if primary == d.All || primary.Empty() || d.clients == ipfamily.Mixed || d.tunnelDecides() {
 		return d.All
 	}

@@ -37,6 +37,11 @@ func (d *Decision) tunnelDecides() bool {
 	return !d.All.Verdicts[d.directCluster].In && !primary.Verdicts[d.directCluster].In
 }
 
+// bypassesTunnel reports whether other clusters get the clients of selected ones behind the tunnel, for lack of a virtual IP.
+func (d *Decision) bypassesTunnel() bool {
+	return d.awaitsVirtual && d.lostShare(d.primaryV6) > 0 && !d.familyPlan(d.primaryV6).Empty()
+}
+
 // Behind returns the exports that the virtual IP of a key may route to, or nil. It omits the local cluster unless
 // `virtualIPs: always` or `balance: request` is set. The entry is stable while the service is unchanged, so decisions
 // about it stay cached.

@@ -45,6 +45,7 @@ func (d *Decision) setVirtual(s *state, in *inputs) {
 		d.directCluster = d.Index(viewer.Cluster)
 	}
 	if len(in.virtualIPs) == 0 {
+		d.awaitsVirtual = d.Tunnelled()
 		return
 	}
 
