@@ -37,6 +37,8 @@ type World struct {
 	// Imported are the keys that Services import. The tunnel listens for them, whatever the paths to their clusters are.
 	Imported map[discovery.Key]bool
 	Existing map[discovery.Key]Existing
+	// Slices returns the EndpointSlices that a virtual IP has now. The function is nil without Kubernetes.
+	Slices func(service discovery.Key) []*discoveryv1.EndpointSlice
 	// Reserved are the existing objects of [IPs.Reservation]: the slices of [Reservations] in the watcher's namespace.
 	Reserved []*discoveryv1.EndpointSlice
 	// Listed are the slices of importing Services. One that can't be written may list a port of the tunnel long after its export has gone.
@@ -85,7 +87,7 @@ type IPs struct {
 type vip struct {
 	decision *answer.Decision // the plan follows from it and from standard
 	standard bool             // with a ServiceImport, in the service's own namespace
-	plan     *Plan            // nil if the service vanished before it was planned
+	plan     *Plan            // nil if the service vanished before it was planned, or while mayUndoFailover
 	numbers  map[port]uint16  // where the tunnel listens for its ports
 	selector selectorMode
 	// frozenUntil is set while the objects stay as they are, because the tunnel may not listen yet.

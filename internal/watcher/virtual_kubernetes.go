@@ -39,6 +39,14 @@ func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, w
 		return // the source has not read the cluster yet
 	}
 
+	world.Slices = func(service discovery.Key) []*discoveryv1.EndpointSlice {
+		namespace := v.namespace
+		if world.Existing[service].Standard {
+			namespace, _ = service.Split()
+		}
+		return v.local.Slices(discovery.MakeKey(namespace, virtual.Name(service)))
+	}
+
 	tunnelKey := discovery.MakeKey(v.namespace, tunnelService)
 	world.Tunnel = v.local.Slices(tunnelKey)
 	if svc := v.local.Service(tunnelKey); svc != nil {

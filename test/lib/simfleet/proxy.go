@@ -21,6 +21,7 @@ import (
 type proxy struct {
 	mu        sync.Mutex
 	services  map[discovery.Key]virtual.Existing
+	slices    map[discovery.Key][]*discoveryv1.EndpointSlice
 	endpoints map[netip.Addr][]netip.Addr // of each cluster IP that there has ever been
 }
 
@@ -36,7 +37,7 @@ func (s *simulation) planVirtualIPs(ctx context.Context, w *watcher, table *disc
 		before := ips
 		ips = before.Next(virtual.World{
 			Now: time.Now(), Table: table, Viewer: w.View(), Gateways: w.Gateways(), Decider: decider,
-			Limit: discovery.MaxVirtualIPs, Existing: s.proxy.list(),
+			Limit: discovery.MaxVirtualIPs, Existing: s.proxy.list(), Slices: s.proxy.slicesOf,
 		})
 		for _, key := range ips.Since(before) {
 			if objects, isKnown := ips.Objects(key, false, "isthmus", nil); isKnown {
@@ -51,6 +52,12 @@ func (p *proxy) list() map[discovery.Key]virtual.Existing {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return maps.Clone(p.services)
+}
+
+func (p *proxy) slicesOf(key discovery.Key) []*discoveryv1.EndpointSlice {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.slices[key]
 }
 
 // apply replaces the objects of a virtual IP.
@@ -68,12 +75,14 @@ func (p *proxy) apply(key discovery.Key, objects []virtual.Object, isDualStack b
 	}
 
 	delete(p.services, key)
+	delete(p.slices, key)
 	endpoints := map[bool][]netip.Addr{} // of IPv4 and IPv6
 	for _, object := range objects {
 		switch object := object.(type) {
 		case *corev1.Service:
 			p.services[key] = service
 		case *discoveryv1.EndpointSlice:
+			p.slices[key] = append(p.slices[key], object)
 			for _, e := range object.Endpoints {
 				addr := netip.MustParseAddr(e.Addresses[0])
 				endpoints[addr.Is4()] = append(endpoints[addr.Is4()], addr)

@@ -19,6 +19,7 @@ import (
 	"github.com/coredns/coredns/plugin/test"
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
+	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
@@ -72,6 +73,7 @@ func start(t *testing.T, f *fleet, serve Serve) *simulation {
 	s.watchers = make([]atomic.Pointer[watcher], len(f.clusters))
 	s.active.Store(&fault{})
 	s.proxy.services = map[discovery.Key]virtual.Existing{}
+	s.proxy.slices = map[discovery.Key][]*discoveryv1.EndpointSlice{}
 	s.proxy.endpoints = map[netip.Addr][]netip.Addr{}
 	for cluster := range f.clusters {
 		for _, e := range f.exportsOf(cluster) {
