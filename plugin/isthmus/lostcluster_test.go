@@ -3,6 +3,7 @@ package isthmus_test
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -15,14 +16,26 @@ import (
 
 var fleets = flag.Uint64("fleets", 24, "how many seeds TestLostClustersLeaveTheAnswers runs")
 
+// rareSeeds have situations that the first seeds lack.
+var rareSeeds = []uint64{
+	63, 89, // all exporters are lost, and no check can tell
+	52, 245, // the first priority lacks its virtual IP
+	195, 482, // one IP family fails over
+	562, 737, // the watcher restarts after a virtual IP has failed over
+}
+
 func TestLostClustersLeaveTheAnswers(t *testing.T) {
 	const stanza = "isthmus global {\n watcher 192.0.2.99\n insecure\n clusterset test\n mcs clusterset.local\n}"
-	seeds := *fleets
+	seeds := slices.Clone(rareSeeds)
+	for seed := range *fleets {
+		seeds = append(seeds, seed)
+	}
+	slices.Sort(seeds)
 	if testing.Short() {
-		seeds = 2
+		seeds = seeds[:2]
 	}
 
-	for seed := range seeds {
+	for _, seed := range slices.Compact(seeds) {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				simfleet.Check(t, seed, func(from *replica.Subscriber, random func() uint64) plugin.Handler {
