@@ -9,18 +9,29 @@ import (
 )
 
 // This file gives each hop the results of its own health checks, which the watcher runs for each address and port.
-// The values of locality.Gateway are ordered from the best to the worst, so a lower one is healthier.
+// The values of locality.Gateway are ordered from the best to the worst, so a lower one is healthier:
+//
+//	GatewayUnknown     usable without a check
+//	GatewayUp          a main port is up
+//	GatewayUnchecked   the first check is pending
+//	GatewayPartly      only secondary ports may work
+//	GatewayDown        all ports are down
+//
+// The main ports are a service's web ports, or all if it has none. The others are secondary.
+
+// hasFailed reports whether the main ports are down.
+func hasFailed(health locality.Gateway) bool { return health > locality.GatewayUnchecked }
 
 // setHealth sets the health and round-trip time of a hop to the best of its main ports. If only secondary ports may
 // work, the hop is partly up.
 func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck) {
 	hop.Health = locality.GatewayDown
-	hasSecondaryPort := false
+	secondaryMayWork := false
 	for _, check := range checks {
 		key, state := v.live.Gateways.Find(cluster, checkKey(hop.Addr, check))
 		health := portHealth(check, state)
 		if !check.Main {
-			hasSecondaryPort = hasSecondaryPort || health != locality.GatewayDown
+			secondaryMayWork = secondaryMayWork || health != locality.GatewayDown
 			continue
 		}
 
@@ -38,7 +49,7 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 		}
 	}
 
-	if hop.Health == locality.GatewayDown && hasSecondaryPort {
+	if hop.Health == locality.GatewayDown && secondaryMayWork {
 		hop.Health = locality.GatewayPartly
 	}
 }
@@ -61,8 +72,8 @@ func portHealth(check discovery.PortCheck, state discovery.GatewayState) localit
 	return locality.GatewayUnknown
 }
 
-// admitUnchecked lets unchecked hops count as up, unless they must wait for their first check.
-func (v *View) admitUnchecked(cluster string, hops []Hop) {
+// presumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
+func (v *View) presumeUncheckedUp(cluster string, hops []Hop) {
 	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
 	if !slices.ContainsFunc(hops, isUnchecked) || v.awaitsChecks(cluster, hops) {
 		return
@@ -82,15 +93,16 @@ func (v *View) awaitsChecks(cluster string, hops []Hop) bool {
 		return false
 	}
 
-	// If the cluster has too many addresses to check them all (IsPartial), applyVerdict has already admitted the
-	// unchecked hops, except those to which the watcher has no route.
+	// If the cluster has too many addresses to check them all (IsPartial), applyVerdict has already made its unchecked
+	// hops usable. Only those to which the watcher has no route are left, and they must wait.
 	return v.verdictOf(cluster).IsPartial || v.live.Gateways.ChecksAll(cluster)
 }
 
 // failUncheckedFamily marks unchecked addresses as down if all addresses of the other IP family fail. The watcher never
 // checks a family that it lacks, so that family would take over and hide the outage.
 func failUncheckedFamily(hops []Hop) {
-	if max(bestOfFamily(hops, false), bestOfFamily(hops, true)) <= locality.GatewayUnchecked {
+	worseFamily := max(bestOfFamily(hops, ipv4), bestOfFamily(hops, ipv6))
+	if !hasFailed(worseFamily) {
 		return
 	}
 	for i := range hops {
@@ -103,7 +115,7 @@ func failUncheckedFamily(hops []Hop) {
 // closedPorts returns the gateway ports that are down on all of a cluster's addresses.
 func (v *View) closedPorts(cluster string, service *discovery.Service, hops []Hop) (ports []uint16) {
 	if len(service.Ports) < 2 {
-		return nil
+		return nil // the hops' health already says whether a single port is down
 	}
 
 	for _, check := range hops[0].Gateway.PortChecks(nil, service) {

@@ -45,7 +45,8 @@ func alwaysPasses(s *discovery.Service, g *discovery.Gateway) bool {
 	return g.Check == discovery.CheckNone && !hasNoTCP(s, g)
 }
 
-// followsCluster reports whether a gateway counts as lost with its cluster.
+// followsCluster reports whether a gateway counts as down when its cluster's heartbeats stop. An external
+// server outlives the cluster, and a user who turns the check off wants the gateway to stay in use.
 func followsCluster(s *discovery.Service, g *discovery.Gateway) bool {
 	return !alwaysPasses(s, g) && KindOf(s, g) != pathhealth.External
 }
@@ -75,6 +76,7 @@ func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.G
 		}
 	}
 
+	// A shape stands for the services that have the same ports, gateways and settings.
 	for _, shape := range table.Shapes(c.Name) {
 		for _, g := range shape.Service.Gateways {
 			if len(all) >= discovery.MaxCheckedOf {

@@ -11,6 +11,10 @@ import (
 // A verdict is what the watcher has concluded about a remote cluster beyond the checks of single addresses: that all
 // its IPv4 load balancers are down, say, or that its heartbeats have stopped. Package pathhealth makes the verdict, and
 // this file applies it to each of the cluster's exports.
+//
+// Evidence is what an export's health rests on. From the weakest to the best, it is the cluster's heartbeats, checks of
+// some of its endpoints, checks of its other gateways of the same kind and IP family (ByPath), or the hop's own check.
+// KeepsTier means that the export is evidently alive, so that missing heartbeats do not move its clients elsewhere.
 
 // noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.
 var noVerdict = &pathhealth.Verdict{}
@@ -35,10 +39,10 @@ func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
 		h.Evidence = pathhealth.ByCheck
 	case alwaysPasses(s, h.Gateway):
 		h.Health = locality.GatewayUnknown
-	case path.Lost.Covers(OwnerOf(s)):
+	case path.Lost.Covers(OwnerOf(s)): // the group is down, for all gateways or for those of this owner
 		h.Health = locality.GatewayDown
 		h.Evidence = pathhealth.ByPath
-	case h.Health > locality.GatewayUnchecked: // its own check has failed
+	case hasFailed(h.Health):
 		h.Evidence = pathhealth.ByCheck
 	case h.Health == locality.GatewayUnchecked && verdict.IsPartial && path.State != pathhealth.NoRoute:
 		// The cluster has too many addresses to check them all, so this one is usable without a check.
@@ -72,15 +76,17 @@ func healthOf(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pathhe
 
 // healthOfHops is healthOf for the selected hops, which are equally healthy.
 func healthOfHops(hops []Hop, verdict *pathhealth.Verdict, s *discovery.Service) (health pathhealth.Health) {
+	hasVerdict := verdict != noVerdict
+
 	// Missing heartbeats count only if no hop has failed its check, and all share the fate of the cluster.
 	isLost := verdict.Cluster == pathhealth.Down
 	for i := range hops {
 		h := &hops[i]
 		health.Evidence = max(health.Evidence, h.Evidence)
-		if verdict != noVerdict && h.provesServers(s) {
+		if hasVerdict && h.provesServers(s) {
 			health.KeepsTier = true
 		}
-		isLost = isLost && h.Health <= locality.GatewayUnchecked && followsCluster(s, h.Gateway)
+		isLost = isLost && !hasFailed(h.Health) && followsCluster(s, h.Gateway)
 	}
 
 	if isLost {
@@ -122,9 +128,11 @@ func (p *Path) hopsAreServers() bool {
 }
 
 // LossEvidence returns the evidence that would take a remote export out if its whole site stopped replying.
+// coverage says what the watcher's running checks would notice.
 func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Coverage) pathhealth.Evidence {
 	s := export.Service
-	p := v.resolve(s.Key(), export, false)
+	const tunnelOnly = false
+	p := v.resolve(s.Key(), export, tunnelOnly)
 	if p.Reach == locality.ByEndpoint {
 		if HasExternalEndpoints(s) {
 			return p.Health.Evidence
@@ -143,6 +151,7 @@ func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Cove
 		case isChecked, h.Evidence == pathhealth.ByCheck:
 			// A check would notice. A hop for UDP has none of its own, but its address may have checked ports.
 		case coverage.Witnessed[h.healthPath(s)].Covers(OwnerOf(s)):
+			// The checks of other gateways in the hop's group would notice.
 			weakest = min(weakest, pathhealth.ByPath)
 		case followsCluster(s, h.Gateway):
 			weakest = pathhealth.ByHeartbeats

@@ -49,6 +49,7 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 		}
 	}
 
+	// Add what the watcher has concluded about the cluster as a whole, such as that all its load balancers are down.
 	verdict := v.verdictOf(c.cluster.Name)
 	for i := range hops {
 		hops[i].applyVerdict(verdict, service)
@@ -57,13 +58,14 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 		failUncheckedFamily(hops)
 	}
 
-	v.admitUnchecked(c.cluster.Name, hops)
+	v.presumeUncheckedUp(c.cluster.Name, hops)
 	return hops, whyNone
 }
 
 // GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
 func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
-	hops, _ := v.From(&discovery.Viewer{}).gatewayHops(c, g, g.PortChecks(nil, nil))
+	outside := v.From(&discovery.Viewer{}) // a viewer in no cluster
+	hops, _ := outside.gatewayHops(c, g, g.PortChecks(nil, nil))
 	return hops
 }
 
@@ -116,6 +118,7 @@ func (v *View) isAllowedGateway(c *discovery.Cluster, addr netip.Addr) bool {
 func (v *View) dropConflicting(
 	c *discovery.Cluster, service *discovery.Service, hops []Hop, whyNone locality.Reach,
 ) ([]Hop, locality.Reach) {
+	// Conflicts are known only for clients in the watchers' own cluster.
 	if len(v.live.Taken) == 0 || v.viewer.Cluster != v.live.Cluster || c.Name == v.viewer.Cluster {
 		return hops, whyNone
 	}

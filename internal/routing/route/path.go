@@ -27,7 +27,8 @@ type Class struct {
 	Kind Kind
 	// Entry is the path from other networks than the export's: Gateway or Tunnel, even if that has no address yet.
 	Entry Kind
-	// Gateways are those of Entry, as the viewer reaches them. See View.RelayAt for their addresses.
+	// Gateways are those of Entry, as the viewer reaches them. An address may be a placeholder for a cluster that
+	// relays to the tunnel: see View.RelayAt.
 	Gateways []discovery.Gateway
 	// NeedsTunnel reports that the viewer's clients need their local tunnel, now or after the export has
 	// finished switching from a gateway to the tunnel.
@@ -122,7 +123,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	if c.Kind == Local {
 		return localPath(s)
 	}
-	if v.IsHidden(export) {
+	if v.IsHidden(export) { // the export does not allow clients in the viewer's cluster
 		return Path{Reach: locality.NoAddress}
 	}
 

@@ -8,6 +8,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
+// This file narrows all hops to an export down to those that its clients get.
+
 // MaxAddresses limits the addresses per family in a path to a remote cluster. 250 A records fill a message of 4,096
 // bytes, and a client uses only the first few.
 const MaxAddresses = 250
@@ -26,11 +28,12 @@ func keepHealthiest(hops []Hop) []Hop {
 	return slices.DeleteFunc(hops, func(h Hop) bool { return h.rank() > best })
 }
 
-// rank orders hops by health, the best first. A hop that is never checked counts as up.
+// rank orders hops by health, the best first. GatewayUnknown, which needs no check, ranks as GatewayUp.
+// GatewayUnchecked, which awaits one, follows, and then GatewayPartly and GatewayDown.
 func (h Hop) rank() locality.Gateway { return max(h.Health, locality.GatewayUp) }
 
-// dropReplaced removes the old nodes of a rollout from each IP family that has a new one. Their Pods can exit at any time, and the
-// record would follow only a second later.
+// dropReplaced removes the node ports on the old nodes of a rollout from each IP family that has a new node. The old
+// Pods can exit at any time, and the record would follow only a second later.
 func dropReplaced(hops []Hop) []Hop {
 	if !slices.ContainsFunc(hops, func(h Hop) bool { return h.Gateway.IsLeaving }) {
 		return hops
@@ -86,10 +89,16 @@ func limitPerFamily(hops []Hop) []Hop {
 // hasFailedFamily reports whether selectHops omits an IP family because its checks fail. An unchecked family may never
 // get a check, so it counts as missing instead.
 func hasFailedFamily(hops []Hop) bool {
-	v4, v6 := bestOfFamily(hops, false), bestOfFamily(hops, true)
+	v4, v6 := bestOfFamily(hops, ipv4), bestOfFamily(hops, ipv6)
 	hasBoth := v4 != noRank && v6 != noRank
-	return hasBoth && v4 != v6 && max(v4, v6) > locality.GatewayUnchecked
+	return hasBoth && v4 != v6 && hasFailed(max(v4, v6))
 }
+
+// The IP families, as arguments of bestOfFamily.
+const (
+	ipv4 = false
+	ipv6 = true
+)
 
 // noRank stands for an IP family without addresses. It is below the rank of any hop.
 const noRank locality.Gateway = 0

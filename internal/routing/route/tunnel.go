@@ -28,6 +28,8 @@ func (v *View) hasVirtualIP(key discovery.Key) bool {
 	case v.viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return false
 	}
+
+	// Ports has the ports on which the local tunnel listens for each virtual IP.
 	return v.live.Gateways != nil && len(v.live.Gateways.Ports[key]) > 0
 }
 
@@ -83,7 +85,7 @@ func (v *View) Forwarding(export discovery.Candidate, reach locality.Reach, pinn
 	switch {
 	case v.isLocal(c.cluster):
 		return Local
-	case c.Entry == Tunnel, s.Switching && (pinned || isUnsafe):
+	case c.Entry == Tunnel, s.Switching && (pinned || isUnsafe): // while switching, both gateway and tunnel work
 		return Tunnel
 	case reach == locality.ByEndpoint:
 		return Direct

@@ -2,7 +2,9 @@
 // and which relays. DNS, virtual IPs, health checks, the tunnel and status read its results, so they cannot disagree.
 // Package locality then chooses among the clusters. The package is pure.
 //
-// An export is a service in one cluster, and the viewer is the place where its clients are.
+// An export is a service in one cluster, and the viewer is the place where its clients are. Records are what
+// clusters publish about themselves and their exports. A hop is one address by which a remote cluster is entered. The
+// watcher is the controller of Isthmus in each cluster, which also runs the health checks.
 //
 // Start reading in path.go. [View.Classify] reads only records, so that virtual IPs and status do not change with each
 // health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, health.go), and keeps the
@@ -74,7 +76,8 @@ func (v *View) Record(cluster string) *discovery.Cluster {
 	return &discovery.Cluster{Name: cluster}
 }
 
-// Fit reports whether the viewer's clients may be sent to an address of a remote cluster.
+// Fit reports whether the viewer's clients may be sent to an address of a remote cluster. Link-local addresses
+// and the viewer's own Pod and Service CIDRs, for example, are unfit.
 func (v *View) Fit(a netip.Addr) bool { return v.fit(a) }
 
 // IsHidden reports whether isthmus.dev/clients excludes the viewer's cluster. That cluster's agents never receive the export, so this
