@@ -34,12 +34,13 @@ func (q *query) fail(res result, cause string) result {
 	return res
 }
 
-// whyEmpty returns why a cluster has no address, or for anyCluster why none has. It is "" if either IP family has one.
+// whyEmpty returns the cause of an empty answer. If the query names an unusable cluster, that is the cluster's reason.
+// Otherwise it is why the whole service has no address, or "" if the service resolves in either IP family.
 func whyEmpty(d *answer.Decision, cluster int) string {
 	switch {
 	case cluster != anyCluster && d.All.Verdicts[cluster].Tier == locality.TierOut:
 		return describeReasons(d.All.Verdicts[cluster : cluster+1])
-	case !d.Plan(false).Empty() || !d.Plan(true).Empty():
+	case resolvesInAnyFamily(d):
 		return ""
 	case d.All.Empty():
 		return describeReasons(d.All.Verdicts)
@@ -47,6 +48,11 @@ func whyEmpty(d *answer.Decision, cluster int) string {
 		return causeNoVirtualIP
 	}
 	return causeNoFamily
+}
+
+// resolvesInAnyFamily reports whether a cluster is selected for A or for AAAA queries.
+func resolvesInAnyFamily(d *answer.Decision) bool {
+	return !d.Plan(ipv4).Empty() || !d.Plan(ipv6).Empty()
 }
 
 // describeReasons returns a cause with the first distinct reasons why clusters are unusable.
@@ -65,25 +71,27 @@ func describeReasons(verdicts []locality.Verdict) string {
 	return strings.Join(texts, ", or ") + seeWhy
 }
 
-// explainEmptyRoute replaces the cause if a usable cluster, which has no address of the queried family, has none of the
-// other family either. That only happens behind the tunnel.
-func (q *query) explainEmptyRoute(d *answer.Decision, cluster int, namesCluster bool) {
-	acceptsVirtualIP := q.acceptsVirtualIP(namesCluster)
+// explainEmptyRoute refines the cause when a cluster is usable, but lacks an address of the queried IP family.
+// Usually its addresses are in the other family, and the cause stays. Otherwise the cluster is behind the tunnel,
+// and the new cause says why the client gets no virtual IP. isClusterNamed is true if the query asks for that cluster.
+func (q *query) explainEmptyRoute(d *answer.Decision, cluster int, isClusterNamed bool) {
+	acceptsVirtualIP := q.acceptsVirtualIP(isClusterNamed)
 	route := &d.Routes[cluster]
 	if acceptsVirtualIP {
 		otherIsV6 := q.qtype != dns.TypeAAAA
 		route = q.routeTo(d, cluster, otherIsV6)
 	}
-	if len(route.V4)+len(route.V6) > 0 {
+	hasOtherFamily := len(route.V4)+len(route.V6) > 0
+	if hasOtherFamily {
 		return
 	}
 
 	switch {
-	case !acceptsVirtualIP:
+	case !acceptsVirtualIP: // the name asks for particular clusters, but the virtual IP may forward to any
 		q.cause = causeSharedIP
 	case !d.HasVirtualIP():
 		q.cause = causeNoVirtualIP
-	default:
+	default: // the virtual IP exists, but routeTo withholds a loopback address from clients on other hosts
 		q.cause = causeLoopback
 	}
 }

@@ -8,14 +8,15 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// In MCS zones and behind the tunnel, single clusters have no names with addresses, so the target of an SRV record is
-// the service itself. A client resolves that target with another query, which may draw another cluster. The record can
+// The target of an SRV, SVCB or HTTPS record is usually one cluster, CLUSTER.SERVICE.NAMESPACE. MCS zones have no such
+// names, and behind the tunnel they have an address only if the cluster has a virtual IP of its own. Without them, the
+// target is the service itself. A client resolves it with another query, which may draw another cluster. The record can
 // therefore only carry a common port: one that is the same in all selected clusters.
 
 // serveCommonPorts answers with a record for each common port that the name asks for.
 func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) {
 	// The target's addresses are drawn as for an A and an AAAA query.
-	plan4, plan6 := d.Plan(false), d.Plan(true)
+	plan4, plan6 := d.Plan(ipv4), d.Plan(ipv6)
 	random := q.random()
 	cluster4 := q.pickCluster(plan4, random)
 	cluster6 := q.pickCluster(plan6, random)
@@ -25,11 +26,11 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 
 	route := &answer.Route{Reach: locality.ByService}
 	if cluster4 != noCluster {
-		route.V4 = q.routeTo(d, cluster4, false).V4
+		route.V4 = q.routeTo(d, cluster4, ipv4).V4
 		q.stale = plan4.Verdicts[cluster4].Stale
 	}
 	if cluster6 != noCluster {
-		route.V6 = q.routeTo(d, cluster6, true).V6
+		route.V6 = q.routeTo(d, cluster6, ipv6).V6
 		q.stale = q.stale || plan6.Verdicts[cluster6].Stale
 	}
 
@@ -40,6 +41,7 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 
 	var targets []srvTarget
 	for _, p := range q.portsForType(n, route, d.Entry.Ports(), d.Entry.Candidates) {
+		// For HTTPS, portsForType has already matched the name and chosen a single port.
 		if q.qtype != dns.TypeHTTPS && !n.matchesPort(p) {
 			continue
 		}
@@ -57,7 +59,7 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 // the numbers differ, or a cluster lacks the port.
 func commonPort(d *answer.Decision, p *discovery.Port) (common uint16) {
 	for cluster := range d.Routes {
-		for _, v6 := range []bool{false, true} {
+		for _, v6 := range []bool{ipv4, ipv6} {
 			verdicts := d.Plan(v6).Verdicts
 			isSelected := cluster < len(verdicts) && verdicts[cluster].In
 			if !isSelected {
@@ -78,8 +80,8 @@ func commonPort(d *answer.Decision, p *discovery.Port) (common uint16) {
 // portInCluster returns the number by which clients reach a port in one cluster, or 0 if they cannot.
 func portInCluster(d *answer.Decision, cluster int, v6 bool, p *discovery.Port) uint16 {
 	route := &d.Routes[cluster]
-	if d.To(cluster, v6) != route {
-		return p.Port // clients get a virtual IP, which has all ports of the service
+	if isVirtualIP(d.To(cluster, v6), d, cluster) {
+		return p.Port // a virtual IP has all ports of the service
 	}
 
 	ports := d.Entry.Candidates[cluster].Service.Ports

@@ -17,6 +17,11 @@
 //     reach that cluster, such as a ClusterIP or those of a gateway.
 //   - A decision also has plans, one for each IP family and one for both. A plan has a verdict for each candidate:
 //     selected ("in") with a share of the answers, on standby, or unusable ("out").
+//   - The tunnel is Isthmus's proxy between clusters. Clients enter it at a virtual IP, a local address that stands
+//     for a service.
+//   - A member is one endpoint of a headless service.
+//   - A stanza is one isthmus block of a Corefile. Its zones are plain (svc.ns.global), reverse, or MCS: those of
+//     Kubernetes' Multi-Cluster Services API (svc.ns.svc.clusterset.local).
 //
 // Package discovery/answer makes and caches the decisions. This package maps query names to entries, and decisions to
 // records. It uses neither gossip nor the Kubernetes API, and never logs per query.

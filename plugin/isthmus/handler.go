@@ -152,8 +152,8 @@ func (p *Isthmus) CacheBypassZones() (origins []string) {
 }
 
 // Answers reports whether a name (lower case, fully qualified) resolves from the table alone within microseconds, so
-// that it can be served inline. In a large table, reverse and gateway names take 100 ms, and names with an underscore
-// or in MCS zones several milliseconds.
+// that `isthmus dns` can serve it without a goroutine of its own. In a large table, reverse and gateway names take
+// 100 ms, and names with an underscore or in MCS zones several milliseconds.
 func (p *Isthmus) Answers(name string) bool {
 	z := p.zones.match(name)
 	if z == nil || z.kind != zonePlain {

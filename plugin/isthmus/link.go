@@ -16,6 +16,7 @@ import (
 
 // link is the plugin's subscription to the local watchers, the controllers that exchange services with remote clusters.
 // It keeps a copy of their service table. Queries call its methods, so they must neither block nor allocate.
+// Outside tests, it is a *replica.Subscriber.
 type link interface {
 	// Table always returns the same table. Queries fail until it is loaded.
 	Table() *discovery.Table
@@ -27,7 +28,8 @@ type link interface {
 	// Heard returns the time of a cluster's last heartbeat, with a monotonic reading. ok is false if there was none
 	// since this process started.
 	Heard(cluster string) (at time.Time, ok bool)
-	// Gateways returns the health of remote gateways, or nil. The pointer is stable until it changes.
+	// Gateways returns the health of remote gateways and the virtual IPs, or nil. The pointer is stable until they
+	// change.
 	Gateways() *discovery.GatewayStates
 }
 
@@ -38,9 +40,9 @@ type linkConfig struct {
 	cert, key, ca string // files; all empty when insecure
 	insecure      bool   // plain text to the watchers
 	clusterset    string // "" takes what the certificate names
-	snapshot      string // snapshot directory, "" for none
+	snapshot      string // directory for the table's copy on disk, "" for none
 	node          string // the agent's name in the watcher's logs and metrics
-	isPublished   bool   // for name servers, which check the published hosts
+	isPublished   bool   // the stanza is a public name server: see published.go
 }
 
 // newLink returns a link and the function that runs it until ctx ends. Errors are configuration errors, such as an

@@ -120,9 +120,9 @@ func (q *query) serveMCSPort(d *answer.Decision, n name, headless bool) (*dns.Ms
 
 	// If gateways listen on different ports, each cluster needs a target of its own. Only plain zones have such names
 	// (section 2.3.4), so a stanza without a plain zone answers NODATA.
-	if m == nil && !d.All.Empty() && q.zone.forward != nil {
+	if m == nil && !d.All.Empty() && q.zone.targetZone != nil {
 		plain := *q
-		plain.zone = q.zone.forward
+		plain.zone = q.zone.targetZone
 		m, res = plain.serveTargets(d, anyCluster, n)
 		q.stale = plain.stale
 		q.cause = plain.cause

@@ -48,7 +48,7 @@ func readyMembers(e *discovery.Entry) *discovery.Entry {
 }
 
 // withReadyEndpoints returns a copy of one cluster's service with only its ready members, sorted by host name. It clears
-// NotServing, because the specification lists all endpoints that are published as ready.
+// NotServing, which marks endpoints that are ready only by publishNotReadyAddresses: the specification lists those too.
 func withReadyEndpoints(original *discovery.Service) *discovery.Service {
 	s := *original
 	s.Counts = slices.Clone(s.Counts)
@@ -154,7 +154,7 @@ func (q *query) memberTarget(d *answer.Decision, cluster int, host string, addrs
 	c := &d.Entry.Candidates[cluster]
 	route := &d.Routes[cluster]
 
-	if route.Reach == locality.ByEndpoint {
+	if route.Reach == locality.ByEndpoint { // a remote cluster must not send clients to loopback, local Pods or the like
 		addrs = slices.DeleteFunc(addrs, func(addr netip.Addr) bool { return !q.decider.Fit(addr) })
 	}
 	name := host + "." + c.Cluster + "." + string(d.Entry.Key) + "." + labelSvc + "." + q.zone.origin
@@ -200,7 +200,7 @@ func memberHosts(members []discovery.Endpoint, random uint64) iter.Seq2[string, 
 	}
 }
 
-// nearestFirst returns the indexes of a decision's clusters, ordered by tier.
+// nearestFirst returns the indexes of a decision's clusters, the nearest first and the unusable ones last.
 func nearestFirst(d *answer.Decision) []int {
 	order := make([]int, len(d.Routes))
 	for i := range order {

@@ -15,7 +15,6 @@ func (q *query) serveMember(c discovery.Candidate, host string) (*dns.Msg, resul
 		return nil, q.unknownMemberResult(c)
 	}
 
-	const onlyCluster = 0
 	d := q.decider.Decide(&discovery.Entry{
 		Key:        answer.HostKey(host, c.Cluster, member),
 		Candidates: []discovery.Candidate{{Cluster: c.Cluster, Service: member}},

@@ -15,7 +15,7 @@ import (
 const metricPrefix = plugin.Namespace + "_" + pluginName + "_"
 
 const (
-	// selectedReasons is the number of reasons that a selected cluster can have.
+	// selectedReasons is the number of reasons that a selected cluster can have. They have the lowest values.
 	selectedReasons = locality.ReasonLastResort + 1
 	// reasonNamed counts the answers for which no rule chose the cluster, because the query named it.
 	reasonNamed = locality.ReasonNone
@@ -98,7 +98,7 @@ func (linkCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c linkCollector) Collect(ch chan<- prometheus.Metric) {
-	collectHosts(c.registry.linksInUse(), ch)
+	collectPublishedHosts(c.registry.linksInUse(), ch)
 
 	inUse := c.registry.linksInUse()
 	collectTables(inUse, ch)

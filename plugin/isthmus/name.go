@@ -6,6 +6,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
+// This file parses query names by their form, without the table. In its examples, svc.ns is a service and its
+// namespace. A scope limits a service to a topology zone or region, strictly (pin) or with a fallback (prefer). An
+// alias is a further host name that a service declares.
+
 // nameKind classifies a name below a zone by its form alone.
 type nameKind uint8
 

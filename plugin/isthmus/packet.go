@@ -15,7 +15,7 @@ import (
 // The packet path is a shortcut for the most common query: A or AAAA for SERVICE.NAMESPACE.ZONE over UDP. It writes the
 // response as bytes, without a dns.Msg or CoreDNS's plugin chain, and leaves all other queries to ServeDNS.
 
-// packetResponder keeps the name of the embedded field unexported.
+// packetResponder is embedded in Isthmus to offer appendResponse. The alias keeps the field's name unexported.
 type packetResponder = dnspacket.Responder
 
 // appendResponse appends the response to out, except for its OPT record. The bytes and the metrics are those of
@@ -85,7 +85,7 @@ func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
 	if dnspacket.SOASize(q.zone.origin, q.zone.server, q.zone.mailbox) > free {
 		return false
 	}
-	if d.Plan(false).Empty() && d.Plan(true).Empty() { // no address in either family, which ServeDNS explains
+	if !resolvesInAnyFamily(d) { // ServeDNS adds the cause
 		return false
 	}
 

@@ -65,10 +65,10 @@ func originsOf(arg string) ([]string, error) {
 // makeZones turns each distinct origin into a zone of its kind.
 func (s *stanza) makeZones() error {
 	// The records of MCS and reverse zones point to names in the stanza's first plain zone.
-	var forward *zone
+	var targetZone *zone
 	isPlain := func(origin string) bool { return !isReverse(origin) && !slices.Contains(s.mcs, origin) }
 	if i := slices.IndexFunc(s.origins, isPlain); i >= 0 {
-		forward = newZone(zonePlain, s.origins[i], nil)
+		targetZone = newZone(zonePlain, s.origins[i], nil)
 	}
 
 	all := slices.Concat(s.origins, s.mcs)
@@ -76,16 +76,16 @@ func (s *stanza) makeZones() error {
 	for _, origin := range slices.Compact(all) {
 		switch {
 		case slices.Contains(s.mcs, origin):
-			s.zones = append(s.zones, newZone(zoneMCS, origin, forward))
+			s.zones = append(s.zones, newZone(zoneMCS, origin, targetZone))
 		case !isReverse(origin):
 			s.zones = append(s.zones, newZone(zonePlain, origin, nil))
-		case forward == nil:
+		case targetZone == nil:
 			return fmt.Errorf("reverse zone %s needs a forward zone for its PTR records: add one, such as global", origin)
 		case !parseReverse(origin).IsValid():
 			// Such as 0/25.2.0.192.in-addr.arpa (RFC 2317), which holds no address.
 			return fmt.Errorf("reverse zone %s is not an address or prefix: specify a CIDR, such as 192.0.2.0/25", origin)
 		default:
-			s.zones = append(s.zones, newZone(zoneReverse, origin, forward))
+			s.zones = append(s.zones, newZone(zoneReverse, origin, targetZone))
 		}
 	}
 	return nil

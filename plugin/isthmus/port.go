@@ -11,6 +11,13 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
+// A port has two kinds of names below its service:
+//
+//	_http._tcp.web.shop.global     SRV and SVCB, by the port's name and protocol (RFC 2782)
+//	_8443._https.web.shop.global   HTTPS, by its number: _https is the URL scheme (RFC 9460 section 9.1)
+//
+// This file decides which of them exist, and which ports they ask for. serveTargets builds their records.
+
 // servePort answers _PORT._PROTO and _PROTO below a service. These names exist if a cluster has such a port.
 func (q *query) servePort(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	m, res := q.servePortRecords(d, cluster, n)
@@ -80,19 +87,22 @@ func (n *name) matchesPort(p discovery.Port) bool {
 }
 
 // portsForType returns those ports of a service that records of the queried type can carry. For SRV, these are all.
-func (q *query) portsForType(n name, route *answer.Route, ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {
+// via is the route to the records' target, and exports are the clusters that the ports come from.
+func (q *query) portsForType(
+	n name, via *answer.Route, ports []discovery.Port, exports []discovery.Candidate,
+) []discovery.Port {
 	switch {
 	case q.qtype == dns.TypeHTTPS:
-		return bestHTTPSPort(n, route, ports)
+		return bestHTTPSPort(n, via, ports)
 	case q.qtype == dns.TypeSVCB && n.port == "" && len(ports) != 1:
-		// Clients take SVCB records for alternatives, which different ports are not.
+		// Clients treat the SVCB records of a name as interchangeable, so these must not mix ports.
 		return onlyUntranslatedPort(ports, exports)
 	}
 	return ports
 }
 
-// onlyUntranslatedPort returns the service's single port, or nil if it has several. Translated ports do not count: they
-// are further numbers for a port of an external service.
+// onlyUntranslatedPort returns the service's single port, or nil if it has several. An external service whose port
+// 80 forwards to 8080 on its endpoints lists both numbers for that one port. 80 is translated, and is left out.
 func onlyUntranslatedPort(ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {
 	ports = slices.Clone(ports)
 	for _, c := range exports {

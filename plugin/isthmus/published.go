@@ -81,6 +81,7 @@ func metadataValue(ctx context.Context, label string) string {
 }
 
 // AnswerPacket appends the response to a UDP query to out. It returns nil if the query needs ServeDNS.
+// Only `isthmus dns` calls it, before it decodes the query.
 func (p *publishedServer) AnswerPacket(out, query []byte, from netip.Addr) []byte {
 	out, result := p.authority.AnswerPacket(out, query, from)
 	if out != nil {
@@ -102,7 +103,7 @@ func (p *publishedServer) Ready() bool {
 // CacheBypassZones implements cache.ZoneBypasser.
 func (p *publishedServer) CacheBypassZones() []string { return p.origins }
 
-// Answers reports that every query can be served inline.
+// Answers tells `isthmus dns` that no query blocks, so that none needs a goroutine of its own.
 func (*publishedServer) Answers(string) bool { return true }
 
 // finishPublished validates a stanza with `published`, and reads its zone file.
@@ -166,8 +167,8 @@ var publishedRequests = sync.OnceValue(func() *[authority.Results]prometheus.Cou
 var hostsDesc = newDesc("published_hosts",
 	"Published hosts by their state at this name server: ok, failed_over, or unavailable in all clusters.", "state")
 
-// collectHosts sends the number of published hosts in each state, if the process is a name server.
-func collectHosts(all []*sharedLink, ch chan<- prometheus.Metric) {
+// collectPublishedHosts sends the number of published hosts in each state, if the process is a name server.
+func collectPublishedHosts(all []*sharedLink, ch chan<- prometheus.Metric) {
 	counts := map[steer.Condition]float64{}
 	isNameServer := false
 	for _, l := range all {

@@ -20,6 +20,15 @@ const (
 	noCluster  = -1 // a search or a draw found no cluster
 )
 
+// onlyCluster is the index of the cluster in a decision that has a single candidate.
+const onlyCluster = 0
+
+// The IP families, as arguments for a parameter named v6.
+const (
+	ipv4 = false
+	ipv6 = true
+)
+
 // query is the state of one DNS query. Its serve methods return a message only with resultAnswer.
 type query struct {
 	*Isthmus
@@ -32,9 +41,12 @@ type query struct {
 	qtype      uint16
 
 	// What narrows the choice of addresses. All are zero in the plain case.
-	affinityHash    uint64 // the hash of clientAddr, if the service has client affinity
-	scopePrefix     string // keeps the targets of SRV records in the queried topology zone or region: see scope.go
-	hasOwnVirtualIP bool   // the virtual IP routes only to the queried cluster or member: see virtual.go
+	affinityHash uint64 // the hash of clientAddr, if the service has client affinity
+	scopePrefix  string // keeps the targets of SRV records in the queried topology zone or region: see scope.go
+
+	// hasOwnVirtualIP reports that the virtual IP routes only to the queried cluster or member, and so may answer for
+	// its name: see virtual.go.
+	hasOwnVirtualIP bool
 
 	// What was found, for metadata and Extended DNS Errors.
 	stale    bool             // the answer points to a cluster without a recent heartbeat
@@ -121,7 +133,7 @@ func (q *query) serveServiceName(d *answer.Decision, cluster int) (*dns.Msg, res
 	case dns.TypeA, dns.TypeAAAA:
 		return q.serveAddresses(d, cluster)
 	case dns.TypeSRV, dns.TypeHTTPS, dns.TypeSVCB:
-		return q.serveTargets(d, cluster, name{})
+		return q.serveTargets(d, cluster, name{}) // the empty name asks for no particular port
 	case dns.TypeANY:
 		return q.serveANY()
 	}
@@ -141,11 +153,11 @@ func (q *query) serveAddresses(d *answer.Decision, cluster int) (*dns.Msg, resul
 // cluster by the shares in the queried IP family. ServeDNS and the packet path both use it.
 func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, result) {
 	v6 := q.qtype == dns.TypeAAAA
-	isNamed := cluster != anyCluster
+	isClusterNamed := cluster != anyCluster
 	random := q.random() // draws both the cluster and its first address
 
 	plan := d.All
-	if !isNamed {
+	if !isClusterNamed {
 		plan = d.Plan(v6)
 		cluster = q.pickCluster(plan, random)
 	}
@@ -160,18 +172,18 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	q.stale = verdict.Stale
 
 	route := &d.Routes[cluster]
-	if q.acceptsVirtualIP(isNamed) {
+	if q.acceptsVirtualIP(isClusterNamed) {
 		route = q.routeTo(d, cluster, v6)
 	}
 	ips := q.pickAddresses(route, random)
 	if ips.count == 0 {
 		res := q.emptyResult(d, cluster)
-		q.explainEmptyRoute(d, cluster, isNamed)
+		q.explainEmptyRoute(d, cluster, isClusterNamed)
 		return rotation{}, res
 	}
 
 	reason := verdict.Reason
-	if isNamed {
+	if isClusterNamed {
 		reason = reasonNamed
 	}
 	q.metrics.answers[verdict.Tier][reason].Inc()
@@ -195,6 +207,7 @@ func (q *query) emptyResult(d *answer.Decision, cluster int) result {
 // serveOtherName answers a name in a plain zone that is neither the zone's own nor at or below SERVICE.NAMESPACE.
 func (q *query) serveOtherName(table *discovery.Table, n name) (*dns.Msg, result) {
 	// CLUSTER.gateway.ZONE has the addresses whose PTR records point to that name.
+	// parseName takes it for a service in the namespace "gateway".
 	if n.namespace == labelGateway && n.kind == nameService && n.cluster == "" {
 		cluster, _ := cutLastLabel(string(n.key))
 		if gateways, found := q.link.reverseIndex().gateways[cluster]; found {

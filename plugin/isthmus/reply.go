@@ -10,6 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
+// This file builds the messages that the serve methods return, and fits them into the client's buffer.
+
 const (
 	// maxInlineRecords is the number of records up to which a reply takes one allocation. Most load balancers have one
 	// to three addresses.
@@ -42,7 +44,8 @@ func newReply[R any](q *query, n int) (*dns.Msg, []R) {
 	var rrs []dns.RR
 	var records []R
 
-	// An array's length is a constant, so each size has its own case.
+	// An array's length is a constant, so each size has its own case. rrs has space for the answers, for one
+	// additional address each if there are several, and for the OPT record.
 	switch {
 	case n == 1:
 		r := &inlineReply[[2]dns.RR, [1]R]{}

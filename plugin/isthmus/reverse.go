@@ -9,6 +9,9 @@ import (
 	"github.com/miekg/dns"
 )
 
+// A reverse zone maps the addresses of services, members and gateways back to their names. This file parses and answers
+// its queries, and reverse_index.go collects the names.
+
 // The reverse DNS domains (RFC 1035 section 3.5, RFC 3596 section 2.5).
 const (
 	arpa4 = "in-addr.arpa."
@@ -34,6 +37,8 @@ func (q *query) isReverseLookup(relative string) bool {
 // serveReverse answers a name in a reverse zone.
 func (q *query) serveReverse() (*dns.Msg, result) {
 	prefix := parseReverse(q.name)
+
+	// The list is sorted by address, with local names first. It starts at the prefix, but continues beyond it.
 	names := q.link.reverseIndex().namesFrom(prefix)
 	switch {
 	case !prefix.IsValid() || len(names) == 0 || !prefix.Contains(names[0].addr):
@@ -48,11 +53,12 @@ func (q *query) serveReverse() (*dns.Msg, result) {
 
 	var rrs []dns.RR
 	for _, n := range names {
+		// A remote cluster can claim any address, so the name of a local service or member hides all other kinds.
 		isHiddenByLocal := names[0].rank == rankLocal && n.rank != rankLocal
 		if n.addr != prefix.Addr() || isHiddenByLocal || len(rrs) == maxPTR {
 			break
 		}
-		if target := n.name + "." + q.zone.forward.origin; len(target) <= maxNameLength {
+		if target := n.name + "." + q.zone.targetZone.origin; len(target) <= maxNameLength {
 			rrs = append(rrs, &dns.PTR{Hdr: q.header(dns.TypePTR), Ptr: target})
 		}
 	}

@@ -36,7 +36,7 @@ type reverseIndex struct {
 	remoteMembers int                     // counts towards maxRemoteMembers
 
 	// The inputs of the index. It is outdated when one of them changes.
-	layout uint64                   // the result of Table.Layout
+	layout uint64                   // counts the table's changes, except those of endpoint counts
 	viewer *discovery.Viewer        // names the local cluster
 	states *discovery.GatewayStates // has the virtual IPs, and the addresses of gateways with host names
 
@@ -47,7 +47,7 @@ type reverseIndex struct {
 // addrName is an address with one of its names, without the zone.
 type addrName struct {
 	addr netip.Addr
-	rank int
+	rank int // its precedence among the names of addr
 	name string
 }
 
@@ -112,7 +112,7 @@ func buildReverseIndex(l *sharedLink) *reverseIndex {
 // addTable names the ClusterIPs, virtual IPs, members and gateways of all services.
 func (x *reverseIndex) addTable(table *discovery.Table) {
 	clusters := *table.Records()
-	paths := route.New(x.viewer, clusters, route.Live{})
+	paths := route.New(x.viewer, clusters, route.Live{}) // health does not affect names
 
 	// Both a cluster and its services list gateways, so their addresses are collected first and named last.
 	gateways := map[string]map[netip.Addr]bool{} // by cluster
@@ -175,7 +175,8 @@ func (x *reverseIndex) addVirtualIPs(e *discovery.Entry) {
 	}
 }
 
-// addShareIPs names share IPs after their service. They are the further virtual IPs of a service with weighted clusters.
+// addShareIPs names share IPs after their service. kube-proxy knows no weights, so a service with weighted clusters
+// may have a further virtual IP for each of them, its share IP, and DNS draws among those.
 func (x *reverseIndex) addShareIPs() {
 	if x.states == nil {
 		return
@@ -228,8 +229,8 @@ func (x *reverseIndex) addGateways(cluster string, known map[netip.Addr]bool, is
 	}
 
 	slices.SortFunc(addrs, netip.Addr.Compare)
-	route := answer.NewRoute(locality.ByGateway, addrs)
-	x.gateways[cluster] = route
+	gatewayRoute := answer.NewRoute(locality.ByGateway, addrs)
+	x.gateways[cluster] = gatewayRoute
 
 	rank := rankRemoteGateway
 	if cluster == x.viewer.Cluster {
@@ -237,7 +238,7 @@ func (x *reverseIndex) addGateways(cluster string, known map[netip.Addr]bool, is
 	}
 
 	// Only the addresses that the route has kept are named, so that the target of a PTR record resolves back to them.
-	for _, ip := range slices.Concat(route.V4, route.V6) {
+	for _, ip := range slices.Concat(gatewayRoute.V4, gatewayRoute.V6) {
 		addr, _ := netip.AddrFromSlice(ip)
 		x.names = append(x.names, addrName{addr, rank, cluster + "." + labelGateway})
 	}

@@ -30,7 +30,7 @@ func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, 
 		if !n.prefer || isWorthPreferring(scoped, d) {
 			q.scopePrefix = n.pinPrefix()
 			if cluster != anyCluster {
-				cluster = 0 // it is the scoped entry's only candidate
+				cluster = onlyCluster // its index in the scoped entry
 			}
 			return q.serveServiceName(scoped, cluster)
 		}
@@ -56,11 +56,11 @@ func isWorthPreferring(scoped, whole *answer.Decision) bool {
 	if scoped.All.Empty() || scoped.Tunnelled() {
 		return false
 	}
-	return !inPanicMode(scoped) || inPanicMode(whole)
+	return !selectsDownClusters(scoped) || selectsDownClusters(whole)
 }
 
-// inPanicMode reports whether all selected clusters are known to be down.
-func inPanicMode(d *answer.Decision) bool {
+// selectsDownClusters reports whether clients are sent to clusters that are down, for lack of an alternative.
+func selectsDownClusters(d *answer.Decision) bool {
 	return slices.ContainsFunc(d.All.Verdicts, func(v locality.Verdict) bool {
 		isDown := v.Reason == locality.ReasonPanic || v.Reason == locality.ReasonLastResort
 		return v.In && isDown

@@ -10,8 +10,8 @@ import (
 	clog "github.com/coredns/coredns/plugin/pkg/log"
 )
 
-// stopTimeout is how long the exiting process waits for its links to write their snapshots. A Pod of deploy/ has a grace
-// period of 35 s, and CoreDNS's lameduck takes 20 of them.
+// stopTimeout is how long the exiting process waits for its links to write their snapshots. In deploy/, 15 s of a DNS
+// Pod's grace period remain after CoreDNS's lameduck: of 35 s for an agent, and of 60 s for a public name server.
 const stopTimeout = 10 * time.Second
 
 // reloadWait is how long a reload waits for a new table. The largest table takes 3 s, and an unresponsive watcher adds
@@ -39,7 +39,7 @@ func setup(c *caddy.Controller) error {
 
 	p := newIsthmus(s, shared, defaultMetrics(), rand.Uint64)
 	config.AddPlugin(func(next plugin.Handler) plugin.Handler {
-		if s.link.isPublished {
+		if s.link.isPublished { // the stanza is a public name server instead: see published.go
 			return newPublishedServer(s, shared.steerer)
 		}
 		p.Next = next

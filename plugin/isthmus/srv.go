@@ -16,7 +16,8 @@ import (
 
 // srvTarget is the target and port of a service in one cluster. It becomes an SRV, SVCB or HTTPS record.
 type srvTarget struct {
-	standing
+	standing // its priority and share
+
 	name   string
 	route  *answer.Route // the addresses of name
 	port   uint16
@@ -26,7 +27,7 @@ type srvTarget struct {
 
 // serveTargets answers SRV, SVCB and HTTPS with the targets of a port in all clusters, or in one. The selected
 // clusters come first. Within a priority the order is a weighted shuffle, for clients that just take the first record.
-// With affinity, the client's cluster comes first.
+// With affinity, the client's cluster comes first. If n names no port, it asks for all.
 func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	if q.qtype == dns.TypeHTTPS && !speaksHTTPS(d, cluster, n) {
 		return nil, resultNoData
@@ -89,6 +90,7 @@ func (q *query) appendPorts(targets []srvTarget, target srvTarget, ports []disco
 	random := rand.New(randSource(q.random))
 
 	for i := range ports {
+		// For HTTPS, portsForType has already matched the name and chosen a single port.
 		if q.qtype != dns.TypeHTTPS && !n.matchesPort(ports[i]) {
 			continue
 		}

@@ -9,6 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
+// SVCB and HTTPS records (RFC 9460) have the same targets as SRV records: see serveTargets. This file encodes them, and
+// guesses from the numbers and names of a service's ports which one serves HTTPS.
+
 const (
 	// maxHints limits the addresses of each family in one SVCB record. They only save a lookup of the target, which has
 	// them all (RFC 9460 section 7.3).

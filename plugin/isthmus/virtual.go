@@ -10,16 +10,21 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// A virtual IP is a local address that stands for a service in remote clusters. Clients get it instead of a cluster's
-// own addresses when those would not work: the cluster is behind the tunnel, Isthmus's proxy between clusters, or its
-// gateway listens on other ports than the service.
+// A virtual IP is a local address that stands for a service across clusters. Package answer gives it to clients
+// instead of a cluster's own addresses if:
+//
+//   - the cluster is behind the tunnel, or its gateway listens on other ports than the service;
+//   - the service has client affinity: a resolver hides the client's address from DNS, but kube-proxy sees it;
+//   - the tunnel routes each HTTP request of the service; or
+//   - virtual IPs are set to `always`.
 //
 // A service's virtual IP may forward to any of its clusters. It is thus no answer for a name that asks for particular
 // ones, unless that cluster or member has a virtual IP of its own.
 
-// acceptsVirtualIP reports whether the query may be answered with the decision's virtual IP.
-func (q *query) acceptsVirtualIP(namesCluster bool) bool {
-	acceptsAnyCluster := !namesCluster && q.scopePrefix == ""
+// acceptsVirtualIP reports whether the query may be answered with the decision's virtual IP. A name asks for
+// particular clusters either directly (isClusterNamed), or by a topology zone or region (q.scopePrefix).
+func (q *query) acceptsVirtualIP(isClusterNamed bool) bool {
+	acceptsAnyCluster := !isClusterNamed && q.scopePrefix == ""
 	return acceptsAnyCluster || q.hasOwnVirtualIP
 }
 
@@ -27,11 +32,17 @@ func (q *query) acceptsVirtualIP(namesCluster bool) bool {
 // own addresses. Virtual IPs on loopback are returned only to clients on this host.
 func (q *query) routeTo(d *answer.Decision, cluster int, v6 bool) *answer.Route {
 	route := d.To(cluster, v6)
-	isVirtual := route != &d.Routes[cluster]
-	if isVirtual && slices.ContainsFunc(route.V4, net.IP.IsLoopback) && !q.clientAddr.Unmap().IsLoopback() {
+	isOnLoopback := isVirtualIP(route, d, cluster) && slices.ContainsFunc(route.V4, net.IP.IsLoopback)
+	if isOnLoopback && !q.clientAddr.Unmap().IsLoopback() {
 		return &d.Routes[cluster]
 	}
 	return route
+}
+
+// isVirtualIP reports whether the route that d.To has returned for a cluster is a virtual IP. For the cluster's own
+// addresses, d.To returns a pointer into d.Routes.
+func isVirtualIP(route *answer.Route, d *answer.Decision, cluster int) bool {
+	return route != &d.Routes[cluster]
 }
 
 // narrowToCluster returns the decision for a name that asks for one cluster, and that cluster's index in it. It also
@@ -41,9 +52,10 @@ func (q *query) narrowToCluster(e *discovery.Entry, d *answer.Decision, cluster 
 	isServiceOrPort := kind == nameService || kind == namePort
 	if clusterEntry := q.decider.ClusterEntry(e, cluster); clusterEntry != nil && isServiceOrPort {
 		q.hasOwnVirtualIP = true
-		return q.decider.Decide(clusterEntry), 0
+		return q.decider.Decide(clusterEntry), onlyCluster
 	}
 
+	// The client has no alternative, so Only keeps the cluster's addresses even if they are down.
 	d, cluster = q.decider.Only(d, cluster)
 	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled() // no other cluster shares the service's virtual IP
 	return d, cluster
@@ -63,7 +75,7 @@ func (q *query) perClusterRoutes(d *answer.Decision) (routes []*answer.Route) {
 			if clusterEntry == nil {
 				return nil
 			}
-			route = q.routeTo(q.decider.Decide(clusterEntry), 0, false)
+			route = q.routeTo(q.decider.Decide(clusterEntry), onlyCluster, ipv4)
 		}
 		routes = append(routes, route)
 	}

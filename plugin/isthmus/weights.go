@@ -45,11 +45,11 @@ func nearestSelected(plan *locality.Plan) (nearest *locality.Verdict) {
 	return nearest
 }
 
-// standingOf returns the standing of a cluster that is selected or on standby.
+// standingOf returns the standing of a cluster that is selected or on standby. nearest is from nearestSelected.
 func standingOf(v, nearest *locality.Verdict) standing {
 	if !v.In {
 		// A standby keeps the priority of its tier, usually a later one. If it is on standby because its gateway is up on
-		// secondary ports only, it thus keeps its part of the traffic to those ports.
+		// secondary ports only (say 5432, but not 443), it thus keeps its part of the traffic to those ports.
 		return standing{priority: v.Priority, share: float64(v.Weight)}
 	}
 

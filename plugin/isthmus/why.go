@@ -40,7 +40,8 @@ func (q *query) serveWhyOfParent() (*dns.Msg, result) {
 
 	_, res := parent.resolve()
 	belongsToService := parent.decision != nil && res != resultNXDomain
-	if !belongsToService && parent.cause == "" {
+	isExplainable := belongsToService || parent.cause != ""
+	if !isExplainable {
 		return nil, resultNXDomain
 	}
 	return q.serveTXT(parent.explainName)

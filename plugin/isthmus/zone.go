@@ -24,22 +24,22 @@ type zone struct {
 	origin  string // lower case, with the trailing dot, never the root
 	server  string // ns.dns.origin, its name server
 	mailbox string // hostmaster.origin, as CoreDNS's plugins have it
-	// forward is the zone that the records of MCS and reverse zones may point to: the
-	// stanza's first plain one, nil if there is none.
-	forward *zone
+	// targetZone has the names that the SRV records of an MCS zone and the PTR records of a reverse zone may point to.
+	// It is the stanza's first plain zone. It is nil in a plain zone, and if the stanza has none.
+	targetZone *zone
 }
 
-func newZone(kind zoneKind, origin string, forward *zone) *zone {
+func newZone(kind zoneKind, origin string, targetZone *zone) *zone {
 	z := &zone{
-		kind:    kind,
-		origin:  origin,
-		server:  labelServer + "." + labelDNS + "." + origin,
-		mailbox: "hostmaster." + origin,
-		forward: forward,
+		kind:       kind,
+		origin:     origin,
+		server:     labelServer + "." + labelDNS + "." + origin,
+		mailbox:    "hostmaster." + origin,
+		targetZone: targetZone,
 	}
-	if kind == zoneReverse { // it has no address records, so its name server is in the forward zone
-		z.server = forward.server
-		z.mailbox = forward.mailbox
+	if kind == zoneReverse { // it has no address records, so its name server is in the target zone
+		z.server = targetZone.server
+		z.mailbox = targetZone.mailbox
 	}
 	return z
 }
@@ -53,8 +53,8 @@ func (z *zone) relative(name string) string {
 	return name[:len(name)-len(z.origin)-1]
 }
 
-// allowsAlias reports whether the zone serves a host name as a service's alias. The host is a suffix of a name in the
-// zone, in lower case and without the trailing dot.
+// allowsAlias reports whether the zone serves a host name as an alias, a further name that a service declares. The
+// host is a suffix of a name in the zone, in lower case and without the trailing dot.
 func (z *zone) allowsAlias(host string) bool {
 	if len(host) <= len(z.origin) {
 		return false // at or above the apex
@@ -63,7 +63,8 @@ func (z *zone) allowsAlias(host string) bool {
 	relative := host[:len(host)-len(z.origin)]
 	isReserved := relative == labelVersion || relative == labelServer+"."+labelDNS
 
-	// The table knows only so many parent domains of an alias. Further ones would get NXDOMAIN despite a name below them.
+	// The names between an alias and the apex must get NODATA, not NXDOMAIN (RFC 8020). The table knows only
+	// AliasParents of them, so a deeper alias is not served.
 	return !isReserved && strings.Count(relative, ".") <= discovery.AliasParents
 }
 
