@@ -16,6 +16,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
+// This file runs one check of one target, without the prober's lock. The dispatcher enters at checkAnyPath.
+
 // result is what one check found.
 type result struct {
 	problem string        // why it failed, without anything that differs each time; "" if it passed
@@ -30,8 +32,8 @@ type result struct {
 	noRoute    bool // the local failure is ErrNoRoute
 
 	// For published hosts.
-	chain              []*x509.Certificate // the server's certificates: see provenChain
-	certified          bool                // see State.Certified
+	chain              []*x509.Certificate // the server's certificates, if it has proved that it has their key
+	certified          bool                // the chain is valid for Target.ServerName
 	certificateProblem string
 	visit              visit
 }
@@ -56,7 +58,7 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 	defer cancel()
 
 	r := checkPort(ctx, dial, t)
-	return completeVisit(ctx, dial, t, r)
+	return completeVisit(ctx, dial, t, r) // a published host may need further connections, as after a redirect
 }
 
 // checkPort tests the port of a target on a connection of its own, until ctx ends.

@@ -14,6 +14,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
+// This file opens the connections of checks, and tells a failure of this machine from one of the target.
+
 // DialFunc opens a TCP connection. It must give up when ctx ends, and returns ErrImpossible if this machine can't connect.
 type DialFunc func(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
 

@@ -9,6 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
+// This file takes the due checks from the schedule, runs them and records their results. Prober.Run starts dispatch.
+
 // Checks start in batches, because waking up costs more than a check.
 // At the full rate, a check is delayed by a hundredth of its period.
 const (
@@ -57,7 +59,7 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	}
 
 	for _, probe := range p.schedule.Start(now) {
-		probe.group.awaitIfEarly(probe)
+		probe.group.awaitIfEarly(probe) // Decided waits for the probes of the first period
 		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: max(probe.timeout, p.health.Timeout)})
 	}
 
@@ -104,7 +106,7 @@ func (p *Prober) finishJob(j job, r result) *State {
 	before := *probe
 	isSample := !probe.isGateway()
 	if isSample {
-		r = r.forSample()
+		r = r.forSample() // any reply passes, even a refusal
 	}
 
 	outcome := probe.observe(r, j.began, p.health)
@@ -117,7 +119,7 @@ func (p *Prober) finishJob(j job, r result) *State {
 	}
 
 	if r.problem == "" {
-		p.sharePassLocked(probe)
+		p.sharePassLocked(probe) // so that the other watcher replicas can postpone their check
 	}
 	if probe.group.recordChange(&before, probe) {
 		wake.Notify(p.refreshNeeded)
@@ -134,7 +136,7 @@ func (p *Prober) finishJob(j job, r result) *State {
 func (p *Prober) scheduleNextLocked(j job, outcome schedule.Outcome) {
 	due := j.began.Add(p.health.period())
 	switch outcome {
-	case schedule.InDoubt:
+	case schedule.InDoubt: // the status may be about to change
 		due = j.began.Add(p.health.recheckInterval())
 	case schedule.Passed:
 		due = j.probe.dueAfterPass(p.health)

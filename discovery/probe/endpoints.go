@@ -72,6 +72,7 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 	for wake.Wait(ctx, previous.Outdated()) {
 		current := e.Snapshot()
 		for service, g := range current.groups {
+			// Snapshots share unchanged groups and states, so comparing pointers finds the changes.
 			if before := previous.group(service); g != before && !slices.Equal(g.results, before.results) {
 				onChange(discovery.Key(service))
 			}

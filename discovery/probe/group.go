@@ -23,11 +23,11 @@ type group struct {
 
 	probes       []*targetProbe // in the order of Target.compare
 	probesWanted int            // how many probes there would be without a limit
-	usesSpares   bool           // the probes include the spare endpoints: see sample.go
+	usesSpares   bool           // more endpoints are sampled, because the usual few are silent
 
-	turns           *schedule.Group[*targetProbe]
-	checksPerPeriod int // the group's share of the rate, up to what it can use
-	awaited         int // how many probes awaitIfEarly has marked
+	turns           *schedule.Group[*targetProbe] // decides which probe is checked next
+	checksPerPeriod int                           // the group's share of the rate, up to what it can use
+	awaited         int                           // how many probes awaitIfEarly has marked
 
 	published   *groupSnapshot
 	publishedAt time.Time
@@ -59,7 +59,8 @@ func listOf(targets []Target) (list targetList) {
 // takesTurns reports whether the group has more probes than it gets checks in a period.
 func (g *group) takesTurns() bool { return g.checksPerPeriod < len(g.probes) }
 
-// isPartial is like takesTurns, but does not count the ports that wait only because of checksPerAddress.
+// isPartial reports whether the group's share of the rate is too small for it. Unlike takesTurns, it ignores ports
+// that wait only because their address has more than checksPerAddress.
 func (g *group) isPartial() bool { return g.checksPerPeriod < g.turns.Demand() }
 
 // setProbes replaces the targets that are checked. Those that stay keep their state and their turn. The first checks of the others are
@@ -165,11 +166,12 @@ func (g *group) recordChange(before, after *targetProbe) bool {
 		g.turns.Alarm(time.Now())
 	}
 
-	// The load balancer may have moved, so look its name up again.
+	// The load balancer may have moved, so look its name up again. A secondary port may just be firewalled.
 	if h := g.hosts[after.target.Host]; h != nil && after.isFailing() && !after.target.Second {
 		h.due = time.Time{}
 	}
 
+	// A probe gets a new state pointer only when its state changes.
 	hasSampleChanged := after.observed.Role == pathhealth.Endpoint && after.state != before.state
 	if hasSampleChanged && g.needsSpares() != g.usesSpares {
 		g.isChanged = true

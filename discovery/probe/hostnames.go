@@ -48,7 +48,7 @@ type host struct {
 	isShared      bool                     // many services use the name: it belongs to a tunnel or a gateway set
 
 	queue      queue
-	pace       pace
+	pace       pace // how fast its last lookup was
 	isInLookup bool
 	due        time.Time // when to look it up again; zero means in the next round of its queue
 }
@@ -114,6 +114,7 @@ func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err e
 	recentBefore := len(h.returnedAt)
 	h.addAddresses(found, err, now)
 
+	// If the name has moved to addresses that work, its old ones expire sooner.
 	keep := keepRecent
 	isCompleteAnswer := len(found) > 0 && len(found) < fullAnswer
 	hasOlderAddresses := len(h.returnedAt) > len(h.latest)
@@ -223,6 +224,7 @@ func (n hostsByName) servableAddrs(judged map[netip.Addr]bool, byFamily bool) di
 			addrs = appendMissingFamily(addrs, h.latest)
 		}
 
+		// A name that DNS has denied for keepRecent is listed as having no addresses.
 		if len(addrs) > 0 || time.Since(h.lastNotDenied) >= keepRecent {
 			out[name] = addrs
 		}

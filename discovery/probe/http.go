@@ -47,6 +47,7 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	mayNeedCertificate := t.Secure && t.ServerName != "" && client.isCertificateRequested
 	if err != nil {
 		if mayNeedCertificate && ctx.Err() == nil {
+			// If the error leaves that in doubt, completeVisit repeats the check with TLS 1.2.
 			r.visit.needsCertificate, r.visit.isInDoubt = client.isRefusal(err)
 		}
 		if !r.visit.needsCertificate {

@@ -187,7 +187,7 @@ func newLookupLimiter(purpose string) *rate.Limiter {
 func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
 	h.due = time.Time{}
 
-	isMoving := len(h.returnedAt) != len(h.latest) && len(h.latest) < fullAnswer
+	isMoving := len(h.returnedAt) != len(h.latest) && len(h.latest) < fullAnswer // old addresses have yet to expire
 	needsEveryRound := h.failed || isMoving || h.isShared || p.cfg.Purpose != purposeGateway
 	interval := min(time.Duration(p.hostCount)*time.Second/repeatsPerSecond, maxRepeatRound)
 	if !needsEveryRound && interval > pauseAfterAll {

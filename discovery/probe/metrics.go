@@ -35,7 +35,7 @@ func (m *metric) Collect(to chan<- prometheus.Metric) {
 
 		var counts [Down + 1]int // by Status
 		for _, r := range g.results {
-			if !r.target.Second {
+			if !r.target.Second { // a secondary port may be firewalled on purpose, and must raise no alert
 				counts[r.state.Status]++
 			}
 		}

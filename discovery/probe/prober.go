@@ -1,9 +1,12 @@
 // Package probe health-checks the gateways of remote clusters, measures their latency and resolves their host names.
-// It also checks local endpoints that no kubelet probes.
+// It also checks local endpoints that no kubelet probes, and published hosts: names that visitors from outside resolve.
 //
 // A [Target] is one port to check, and its probe holds the results. A group has the probes of one cluster. Each target is
 // normally checked once in a period, which is at most [Health.Interval]. If the rate limits do not allow that, the targets
 // "take turns": all are still checked, but less often.
+//
+// A check is "silent" if it gets no reply at all, not even a reset. A "sample" is a remote endpoint or gossip address that
+// is checked only to learn whether its cluster is alive. The code calls every other target a gateway.
 //
 // Start at [Prober.Run]. A target passes through these files:
 //
@@ -58,8 +61,8 @@ const (
 
 	// purposeGateway is the default of [Config.Purpose].
 	purposeGateway = "gateway"
-	// purposePublished is the purpose for published hosts. They need a result in each interval, so they never take turns.
-	purposePublished = "host"
+	// purposePublishedHost is for published hosts. They need a result in each interval, so they never take turns.
+	purposePublishedHost = "host"
 )
 
 // Config is what a Prober needs. The zero Config will do.
@@ -70,7 +73,8 @@ type Config struct {
 	// Fit returns a filter for the addresses that may be dialled. It is called when targets change. Nil means
 	// discovery.Fit.
 	Fit func() func(netip.Addr) bool
-	// Purpose is a label of the metrics; "" is "gateway".
+	// Purpose says what is checked: "gateway" (or ""), "host" for published hosts, or "external" for local endpoints.
+	// It selects the limits, and is a label of the metrics.
 	Purpose string
 	Resolve ResolveFunc    // nil uses the system resolver
 	Dial    DialFunc       // nil opens TCP connections
@@ -78,6 +82,7 @@ type Config struct {
 	// IgnoreRTT leaves State.RTT at 0, so that jitter causes no new snapshots.
 	IgnoreRTT bool
 	// Relayed checks a tunnel that is reached through a relay. It returns ErrDirect for other targets, and may be nil.
+	// The watcher implements it.
 	Relayed    func(ctx context.Context, t Target) (rtt time.Duration, err error)
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
@@ -118,21 +123,21 @@ type Prober struct {
 	tableMu sync.Mutex               // taken before mu; lets SetTable read the table without holding mu
 	inputs  map[string]clusterInputs // by cluster, as of the last SetTable; guarded by tableMu
 
-	mu           sync.Mutex // guards all below
-	health       Health
-	groups       map[string]*group // by Target.Cluster
-	hasLostGroup bool              // a group was removed since the last snapshot
-	decided      bool              // see Decided
-	probeCount   int               // in all groups
-	hostCount    int               // host names in all groups
-	maxPerGroup  int               // how many probes each group may have
+	mu              sync.Mutex // guards all below
+	health          Health
+	groups          map[string]*group // by Target.Cluster
+	hasRemovedGroup bool              // a group was removed since the last snapshot
+	isAllDecided    bool              // see Decided
+	probeCount      int               // in all groups
+	hostCount       int               // host names in all groups
+	maxPerGroup     int               // how many probes each group may have
 
 	schedule      *schedule.Schedule[*targetProbe]
 	earliestBatch time.Time // the end of the pause after the last batch of checks
 	nextBatch     time.Time // when dispatch wakes up by itself
 
 	byID   map[uint64]*targetProbe // the probes that share results with other replicas; nil until Trust needs it
-	passed []uint64                // see Passed
+	passed []uint64                // IDs of targets that have passed, to send to the other replicas
 	queues map[queue][]string      // the host names of each queue; a key exists while its goroutine runs
 }
 
@@ -153,7 +158,7 @@ func New(cfg Config) (*Prober, error) {
 		inputs:        map[string]clusterInputs{},
 		health:        cfg.Health,
 		groups:        map[string]*group{},
-		decided:       true,
+		isAllDecided:  true,
 		schedule:      schedule.New[*targetProbe](cfg.Rates, cfg.Health.period()),
 		queues:        map[queue][]string{},
 	}
@@ -263,5 +268,5 @@ func (p *Prober) SetHealth(h Health) error {
 func (p *Prober) Decided() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.decided
+	return p.isAllDecided
 }

@@ -20,7 +20,7 @@ type groupSnapshot struct {
 	results    []sharedResult // in the order of Target.compare, without samples
 	hosts      discovery.GatewayHosts
 	unresolved []string // host names without an address, sorted
-	isDecided  bool     // see Prober.Decided
+	isDecided  bool     // the first results are in: see Prober.Decided
 
 	// What agents get.
 	states  map[discovery.GatewayAddress]discovery.GatewayState
@@ -49,12 +49,12 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 		g.pending = upToDate
 	}
 
-	p.decided = true
+	p.isAllDecided = true
 	for _, g := range p.groups {
-		p.decided = p.decided && g.published.isDecided && !g.isChanged
+		p.isAllDecided = p.isAllDecided && g.published.isDecided && !g.isChanged
 		isPending = isPending || g.pending != upToDate
 	}
-	if len(due) == 0 && !p.hasLostGroup {
+	if len(due) == 0 && !p.hasRemovedGroup {
 		return isPending
 	}
 
@@ -67,7 +67,7 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 		}
 	}
 
-	p.hasLostGroup = false
+	p.hasRemovedGroup = false
 	close(p.current.Swap(next).outdated)
 	return isPending
 }
@@ -85,7 +85,9 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 		}
 		s.results[i] = sharedResult{probe.target, s.stateOf(probe)}
 	}
-	s.setHosts(g, p.cfg.Purpose != purposeGateway)
+
+	byFamily := p.cfg.Purpose != purposeGateway
+	s.setHosts(g, byFamily)
 	s.isDecided = g.isDecided() && len(s.hosts) == len(g.hosts)
 
 	s.verdict = new(judgement.Verdict)
@@ -139,7 +141,8 @@ func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
 	since, isLost := j.LostAddresses[p.observed.Addr]
 
-	// When a node comes back, so do the ports that failed with it. Their own next checks may be many minutes away.
+	// When a node comes back, so do the ports that failed with it. At a crowded address, which has more ports than
+	// checks in a period, their own next checks may be many minutes away.
 	hasAddressReturned := p.fellWithAddress && !isLost
 	if hasAddressReturned && p.observed.IsSilent && p.turn.IsCrowded() {
 		p.forgetFailure()
@@ -167,7 +170,8 @@ func (g *group) isInFirstRound(next *groupSnapshot) bool {
 	return len(next.hosts)+len(next.unresolved) < len(g.hosts) || slices.ContainsFunc(g.probes, isPending)
 }
 
-// setHosts adds the addresses of the group's host names. See servableAddrs for byFamily.
+// setHosts adds the addresses of the group's host names, preferring those with a check result. With byFamily, an IP
+// family without any result keeps its addresses too.
 func (s *groupSnapshot) setHosts(g *group, byFamily bool) {
 	if len(g.hosts) == 0 {
 		return
@@ -176,7 +180,7 @@ func (s *groupSnapshot) setHosts(g *group, byFamily bool) {
 	isJudged := map[netip.Addr]bool{}
 	isPartial := g.isPartial()
 	for _, r := range s.results {
-		if r.state.Status != Unknown || isPartial { // in a partial group, an address is usable before its first check
+		if r.state.Status != Unknown || isPartial { // with too few checks for all, unchecked addresses count too
 			isJudged[r.target.Addr] = true
 		}
 	}

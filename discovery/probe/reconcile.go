@@ -12,7 +12,8 @@ import (
 )
 
 // This file keeps the probes in line with the wanted targets. A change only marks its group and wakes Run, which calls
-// refresh to apply it.
+// refresh to apply it. It also clears isAllDecided, so that [Prober.Decided] does not report an outdated snapshot as
+// complete. To publish a group is to put its results into a new Snapshot.
 
 // setWantedLocked replaces the targets of a group, and creates it if it is new.
 func (p *Prober) setWantedLocked(name string, list targetList) {
@@ -25,20 +26,21 @@ func (p *Prober) setWantedLocked(name string, list targetList) {
 	p.markChangedLocked(g)
 }
 
+// removeGroupLocked stops a group's checks and lookups, and has refresh publish a snapshot without it.
 func (p *Prober) removeGroupLocked(g *group) {
 	g.setProbes(nil, time.Now(), 0)
 	p.dequeueHostsLocked(g)
 	p.schedule.RemoveGroup(g.turns)
 	delete(p.groups, g.name)
-	p.hasLostGroup = true
-	p.decided = false
+	p.hasRemovedGroup = true
+	p.isAllDecided = false
 	wake.Notify(p.refreshNeeded)
 }
 
 // markChangedLocked makes refresh rebuild a group's probes, and publish it.
 func (p *Prober) markChangedLocked(g *group) {
 	g.isChanged = true
-	p.decided = false
+	p.isAllDecided = false
 	p.republishLocked(g)
 }
 
@@ -48,8 +50,8 @@ func (p *Prober) republishLocked(g *group) {
 	wake.Notify(p.refreshNeeded)
 }
 
-// refresh applies the changes of the groups that are due, and publishes them. It reports whether other groups still have
-// unpublished changes.
+// refresh applies the changes of the groups that are due for a snapshot, and publishes them. It reports whether other
+// groups still have unpublished changes. The goroutines that it starts for host names join running.
 func (p *Prober) refresh(ctx context.Context, running *sync.WaitGroup) (isPending bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -67,22 +69,23 @@ func (p *Prober) refresh(ctx context.Context, running *sync.WaitGroup) (isPendin
 		}
 	}
 
-	if len(changed) > 0 || p.hasLostGroup {
+	if len(changed) > 0 || p.hasRemovedGroup {
 		p.reconcileLocked(changed, now)
 		p.divideRatesLocked()
-		wake.Notify(p.rescheduled)
+		wake.Notify(p.rescheduled) // dispatch may have new checks to start
 	}
 	return p.publishLocked(now, due)
 }
 
 // reconcileLocked gives the changed groups a probe for each of their targets, within their share of the memory.
 func (p *Prober) reconcileLocked(changed []*group, now time.Time) {
-	fit := p.cfg.Fit()
+	mayDial := p.cfg.Fit()
 	lists := make([][]wantedTarget, len(changed))
 	for i, g := range changed {
+		// Spares are further samples of a cluster's endpoints, checked only while the usual few do not reply.
 		g.usesSpares = g.needsSpares()
 		isUnused := func(t wantedTarget) bool { return t.origin.Role == pathhealth.SpareEndpoint && !g.usesSpares }
-		lists[i] = slices.DeleteFunc(g.hosts.expandTargets(g.wanted.targets, fit), isUnused)
+		lists[i] = slices.DeleteFunc(g.hosts.expandTargets(g.wanted.targets, mayDial), isUnused)
 		g.probesWanted = len(lists[i])
 	}
 	p.divideMemoryLocked()
@@ -103,11 +106,12 @@ func (p *Prober) startWindow(targets int) time.Duration {
 	return min(startGap*time.Duration(targets), p.health.period())
 }
 
-// divideMemoryLocked limits the probes of each group, so that none can crowd out another.
+// divideMemoryLocked sets maxPerGroup, the limit on each group's probes, so that no group can crowd out another.
 func (p *Prober) divideMemoryLocked() {
 	total := maxTracked
 	perGroup := maxTrackedPerGroup
-	if p.cfg.Purpose == purposePublished {
+	if p.cfg.Purpose == purposePublishedHost {
+		// Each target of a published host needs a check in every period, so keep no more than the rates can check.
 		total = p.cfg.Rates.Total
 		perGroup = p.cfg.Rates.Group
 	}
@@ -137,9 +141,10 @@ func (p *Prober) divideRatesLocked() {
 		p.hostCount += len(g.hosts)
 		if share := min(limit, g.turns.Demand()); share != g.checksPerPeriod {
 			g.checksPerPeriod = share
-			g.pending = max(g.pending, canWait)
+			g.pending = max(g.pending, canWait) // its snapshot depends on the share, but not urgently
 		}
 	}
 
-	p.byID = nil // Trust rebuilds it from the new probes
+	// The index of the probes is now outdated. [Prober.Trust] rebuilds it when another replica next sends results.
+	p.byID = nil
 }

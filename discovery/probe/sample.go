@@ -98,7 +98,7 @@ func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role) wante
 	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator}}
 }
 
-// needsSpares reports whether none of the few endpoints that are always checked has replied to its last check.
+// needsSpares reports whether, of the few endpoints that are always checked, some are silent and none replies.
 func (g *group) needsSpares() bool {
 	isAnySilent := false
 	for _, probe := range g.probes {

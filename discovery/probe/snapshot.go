@@ -39,7 +39,7 @@ type State struct {
 	// Responds reports that the last check got an HTTP response, whatever its status.
 	Responds bool
 
-	// The next fields are only set for targets with a ServerName.
+	// The fields from Certified to NeedsCertificate are only set for targets with a ServerName.
 
 	// Certified reports that the last check saw a valid certificate for Target.ServerName. CertificateError says why one was not.
 	Certified        bool
@@ -53,14 +53,15 @@ type State struct {
 	// NeedsCertificate reports that the last check passed only because the server demands a client certificate.
 	NeedsCertificate bool
 
-	noRoute bool // the last check ended with ErrNoRoute, which lasts, unlike other local failures
+	// noRoute reports, for any target, that the last check ended with ErrNoRoute. Unlike other local failures, that lasts.
+	noRoute bool
 }
 
-// Impossible reports that this machine can't check the target: it has no route there, such as one for IPv6.
+// Impossible reports that the last check failed on this machine, for lack of a route or of a file descriptor, say.
 func (s State) Impossible() bool { return s.Cause == finding.NoRoute }
 
-// isUnusable reports that this machine has no route to the target, as in an IP family that it lacks. A target that has had a verdict
-// keeps it.
+// isUnusable reports that this machine has no route to the target, as in an IP family that it lacks. It is false for a
+// target that is already Up or Down.
 func (s State) isUnusable() bool { return s.Status == Unknown && s.noRoute }
 
 // Result is a target with its state.
@@ -89,7 +90,8 @@ func (s *Snapshot) find(t Target) *State {
 	return results[i].state
 }
 
-// Verdict returns the health of a cluster's paths, which may be nil, and what its checks would notice.
+// Verdict returns the health of a cluster's paths (its gateways by kind and IP family), or nil if none is published.
+// The coverage says how many targets are left out, and how late a failure is noticed.
 func (s *Snapshot) Verdict(cluster string) (*pathhealth.Verdict, pathhealth.Coverage) {
 	g := s.group(cluster)
 	return g.verdict, g.coverage

@@ -12,8 +12,8 @@ import (
 // An address is up if any of its ports is, and down if nothing answers on those that were checked. A port that refuses
 // connections says nothing about others: a node does so for a service without Pods.
 //
-// An unusable address of a tunnel is sent as down, because the local tunnel has the same IP families as the watcher. That of another
-// gateway stays unchecked: its clients may have other families.
+// A tunnel's address to which this machine never had a route is sent as down, because the local tunnel has the same IP
+// families as the watcher. That of another gateway stays unchecked: its clients may have other families.
 func (s *Snapshot) States() *discovery.GatewayStates {
 	all := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{})
 	all.Verdicts = make(map[string]*pathhealth.Verdict, len(s.groups))
@@ -82,7 +82,7 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 		address := addresses[probe.observed.Addr].state()
 		isAddressDown := address.Known && !address.Up
 		if isPortDown && !isAddressDown {
-			addState(probe.target.port(), discovery.GatewayState{Known: true})
+			addState(probe.target.port(), discovery.GatewayState{Known: true, Up: false})
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (s *groupSnapshot) summarizeAddresses(gateways []*targetProbe) map[netip.Ad
 		switch state := s.stateOf(probe); {
 		case state.Status == Up && (!a.nearest.Up || state.RTT < a.nearest.RTT):
 			a.nearest = discovery.GatewayState{Known: true, Up: true, RTT: state.RTT}
-		case state.Status == Down && (state.Silent || probe.isCondemned):
+		case state.Status == Down && (state.Silent || probe.isCondemned): // condemned: its address or path is silent
 			a.hasSilent = true
 		case state.Status == Down:
 			a.hasRefusal = true

@@ -9,13 +9,16 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
+// This file follows the table of all clusters' records. The watcher's monitor passes it to SetTable.
+
 // clusterInputs are what the targets of one cluster are made from. While they stay equal, so do the targets.
+// Records are immutable, so comparing their pointers finds a change.
 type clusterInputs struct {
 	record        *discovery.Cluster
 	local         *discovery.Cluster                 // the local cluster's record
-	layout        uint64                             // see discovery.Table.LayoutOf
+	layout        uint64                             // grows when its services change in more than their endpoint counts
 	maxExtraPorts int                                // limits the ports beyond checksPerAddress, for all addresses together
-	isTunnelIdle  bool                               // see pathhealth.Peer
+	isTunnelIdle  bool                               // its tunnel is behind a relay and unused, so it is not checked
 	gossip        [maxGossipAddresses]netip.AddrPort // the addresses of the cluster's watchers
 }
 

@@ -19,15 +19,15 @@ type targetProbe struct {
 
 	rtt            time.Duration // smoothed; State.RTT follows only its larger changes
 	timeout        time.Duration // replaces Health.Timeout if it is longer: see adaptTimeout
-	id             uint64        // see sharedID
+	id             uint64        // the target's ID among watcher replicas; 0 until sharedID sets it
 	postponedUntil time.Time     // set when another watcher's check has passed
 
 	streak    int  // consecutive identical results
 	silences  int  // consecutive checks without any reply
 	isPassing bool // the last check has passed
 
-	isAwaited       bool // see group.isDecided
-	isCondemned     bool // the last snapshot infers that it is down: see publish.go
+	isAwaited       bool // it is among the first probes of its group, for which Decided waits
+	isCondemned     bool // the last snapshot infers that it is down, from the silence of its neighbours
 	fellWithAddress bool // it has been silent only since its whole address was
 }
 
@@ -53,7 +53,9 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 
 	// A local failure does not count against the target, unless a route that used to work is gone: the route to a remote
 	// cluster may be withdrawn when that cluster is lost.
-	hasLostRoute := r.noRoute && !p.observed.RepliedAt.IsZero() && p.observed.Origin != noOrigin
+	isFromTable := p.observed.Origin != noOrigin
+	hasEverReplied := !p.observed.RepliedAt.IsZero()
+	hasLostRoute := r.noRoute && hasEverReplied && isFromTable
 	if r.localError && !hasLostRoute {
 		p.setState(state)
 		return schedule.Failed
@@ -75,7 +77,7 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 
 	// A target whose verdict may be about to change is checked again sooner.
 	contradictsStatus := p.isPassing == (state.Status == Down)
-	isFallingSilent := r.silent && !p.observed.IsSilent
+	isFallingSilent := r.silent && !p.observed.IsSilent // IsSilent takes h.Unhealthy silent checks in a row
 	switch {
 	case contradictsStatus, isFallingSilent:
 		return schedule.InDoubt
@@ -123,7 +125,7 @@ func (p *targetProbe) countResult(r result, began time.Time, h Health) {
 	} else {
 		p.silences = 0
 		p.observed.RepliedAt = began
-		p.observed.IsHollow = r.connected && !p.provesServer(r)
+		p.observed.IsHollow = r.connected && !p.provesServer(r) // a load balancer may accept for a dead cluster
 	}
 	p.observed.IsSilent = p.silences >= h.Unhealthy
 }

@@ -11,6 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
+// This file derives a cluster's targets from its records. Prober.SetTable calls collectTargets when those change. The
+// owner of a target is a namespace or, for gateway sets and the tunnel, pathhealth.Operator.
+
 // Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
 //
 //   - their gateway sets, which serve all services without a gateway of their own,
@@ -73,6 +76,7 @@ func collectTargets(table *discovery.Table, paths *route.View, in clusterInputs)
 	for _, set := range cluster.GatewaySets {
 		c.addSet(set.Gateways)
 	}
+	// A shape stands for all services with the same ports, gateways and settings.
 	for _, shape := range table.Shapes(cluster.Name) {
 		if shape.Ready { // otherwise it gets no traffic, and many gateways close the port
 			c.addService(shape.Service)
@@ -89,7 +93,7 @@ func (c *targetCollector) addService(s *discovery.Service) {
 	class := c.paths.Classify(discovery.Candidate{Cluster: c.record.Name, Service: s})
 	if class.Kind == route.Direct {
 		c.isDirect = true
-		if !route.HasExternalEndpoints(s) {
+		if !route.HasExternalEndpoints(s) { // those may outlive the cluster
 			c.endpoints = appendEndpoints(c.endpoints, s, c.paths.Fit)
 		}
 	}
@@ -156,7 +160,7 @@ func (c *targetCollector) numberService(origins []*pathhealth.Origin) {
 // portUse says who uses a port of a gateway, and how.
 type portUse struct {
 	origin   *pathhealth.Origin
-	isSecond bool // see Target.Second
+	isSecond bool // it is not the service's first checked port
 }
 
 // addPort adds a target for one port at each address of a gateway. It reports whether that adds any check.
@@ -164,7 +168,8 @@ func (c *targetCollector) addPort(to targetsByPort, g *discovery.Gateway, at dis
 	key := gatewayPort{host: g.Hostname, port: at.Port, check: cmp.Or(at.Check, discovery.CheckTCP)}
 	key.isTunnel = g.Kind == discovery.GatewayTunnel
 
-	// Remote clusters check the local gateways. But a private cluster checks whether its relays reach its own tunnel.
+	// Remote clusters check the local gateways. But a private cluster, which accepts no connections, checks
+	// whether its relays reach its own tunnel.
 	isOwnPrivateTunnel := c.isLocal && key.isTunnel && c.record.Private()
 	isCheckedElsewhere := c.isLocal && !isOwnPrivateTunnel
 	if isCheckedElsewhere || at.Port == 0 || g.Check == discovery.CheckNone {

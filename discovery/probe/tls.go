@@ -15,6 +15,7 @@ import (
 
 // checkTLS performs a TLS handshake. A peer that requests a client certificate counts as healthy, because the prober
 // has none to finish the handshake with.
+// It returns the problem, or "", and its cause, and stores the server's certificates in r.
 func checkTLS(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
 	client := newTLSClient(conn, t)
 	err := client.HandshakeContext(ctx)

@@ -11,7 +11,8 @@ import (
 )
 
 // The check of a remote cluster's tunnel differs from that of other gateways. It may pass through a relay, the certificate
-// must name the cluster, and the timeout adapts to a slow path.
+// must name the cluster, and the timeout adapts to a slow path. A relay is a cluster that forwards traffic for one that
+// accepts no connections.
 
 // ErrDirect says that no relay is on the path to a target.
 var ErrDirect = errors.New("not relayed")

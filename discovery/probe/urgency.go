@@ -5,6 +5,7 @@ import (
 )
 
 // This file decides when a group's changes are published. That reads all of its probes, so changes are batched.
+// A group is "partial" if its share of the rate is too small to check all its targets in a period.
 
 // urgency says how soon a group needs a new snapshot.
 type urgency uint8
@@ -17,12 +18,12 @@ const (
 
 // urgencyOf says how soon the change that a check has made to a probe must be published.
 func (g *group) urgencyOf(before, after *targetProbe) urgency {
-	// Whether other targets are inferred to be down depends on which ones reply.
+	// Targets are condemned (inferred to be down) when their neighbours are silent, so a change of silence is urgent.
 	endsInference := after.isCondemned && after.silences == 0
 	if endsInference || before.observed.IsSilent != after.observed.IsSilent {
 		return urgent
 	}
-	if before.state == after.state {
+	if before.state == after.state { // only a change replaces the pointer
 		return upToDate
 	}
 
@@ -31,6 +32,7 @@ func (g *group) urgencyOf(before, after *targetProbe) urgency {
 	isOnlyRTT := withNewRTT == *after.state
 
 	// Clients already use the unchecked addresses of a partial group, so a first pass changes nothing for them.
+	// An awaited probe is still urgent, because Prober.Decided waits for it.
 	wasUsable := before.state == noState && after.isPassing && g.isPartial() && !after.isAwaited
 	if isOnlyRTT || wasUsable {
 		return canWait
