@@ -9,7 +9,7 @@ type admission uint8
 const (
 	always      admission = iota // nothing stands against the candidate
 	unchecked                    // its gateway's first check is pending
-	drained                      // drained by an operator
+	drained                      // drained by an operator: Candidate.Spare, not Candidate.Drained
 	partlyUp                     // its gateway is up on secondary ports only
 	gatewayDown                  // its gateway is down
 	lastResort                   // its gateway is down and the cluster sends no heartbeats
@@ -17,6 +17,7 @@ const (
 )
 
 // selectEligible decides which candidates may get traffic: those at the best admission level that no priority outranks.
+// A candidate is outranked if its isthmus.dev/priority number is higher than the active one.
 func (d *decision) selectEligible() {
 	d.activePriority = d.findActivePriority()
 
@@ -34,9 +35,10 @@ func (d *decision) admits(i int) bool {
 }
 
 // admission returns the eligibility level of a candidate that has an address.
+// silent says that its heartbeats have stopped.
 func (c *Candidate) admission(silent bool) admission {
 	gateway := c.Gateway
-	if !c.Reach.Remote() {
+	if !c.Reach.Remote() { // no gateway is on the path
 		gateway = GatewayUp
 	}
 
@@ -58,9 +60,9 @@ func (c *Candidate) admission(silent bool) admission {
 // unusableReason returns why a candidate is ineligible regardless of other candidates, or ReasonNone.
 func (c *Candidate) unusableReason() Reason {
 	switch {
-	case c.Drained:
+	case c.Drained: // the caller has left it out
 		return ReasonDrained
-	case c.Ready == 0 && !c.Holds:
+	case c.Ready == 0 && !c.Holds: // during a failover delay, it keeps its clients without a ready endpoint
 		return ReasonNoReady
 	case !c.Reach.OK():
 		return cmp.Or(unreachableReasons[c.Reach], ReasonNoAddress)

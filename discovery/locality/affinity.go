@@ -11,7 +11,7 @@ import (
 // Affine reports whether client affinity applies. If so use PickFor, otherwise Pick.
 func (p *Plan) Affine() bool { return p.affinityKeys != nil }
 
-// PickFor returns the index of the candidate that a client sticks to, or -1 if none is in. client is a hash from
+// PickFor returns the index of the candidate that a client sticks to, or -1 if the plan is empty. client is a hash from
 // ClientHash. PickFor does not allocate. Without affinity it behaves like Pick.
 //
 // The algorithm is weighted rendezvous hashing (Thaler and Ravishankar 1998; Schindelhauer and

@@ -2,10 +2,19 @@ package locality
 
 import "github.com/isthmus-dns/isthmus/discovery"
 
+// The terms of a decision:
+//
+//   - A tier has the clusters that are equally near to the viewer, such as those in its zone.
+//   - A rank is a tier's place in the order of preference. By default: 0 local cluster, 1 zone, 2 region, 3 other.
+//   - A portion is one entry of a distribute rule, such as "us-west1/*: 80". Such a rule overrides the tiers.
+//   - A group has the candidates that share one fraction of the answers: those of a tier, or of a portion.
+//   - An admission level says how fit a candidate is for traffic. Only those at the best level present are eligible.
+
 // Decide assigns each candidate to a tier and divides the answers among the eligible candidates. The policy is the
 // service's, compiled from viewer.Routing. The order of the candidates affects only the order of the verdicts.
 //
-// Candidates that are drained, or whose gateway is down or not checked yet, are excluded as long as there are others.
+// A candidate that an operator has drained (Spare), or whose gateway is down or not checked yet, gets traffic only if
+// there is no better one. One with Drained set never does: the decision is made as if it did not exist.
 func Decide(viewer discovery.Viewer, policy Policy, candidates []Candidate) *Plan {
 	p := &Plan{Verdicts: make([]Verdict, len(candidates))}
 	if len(candidates) == 0 {
@@ -22,7 +31,8 @@ func Decide(viewer discovery.Viewer, policy Policy, candidates []Candidate) *Pla
 	if policy.rules.SpillBelow != nil {
 		d.spillBelow = *policy.rules.SpillBelow
 	}
-	d.order = newTierOrder(viewer, &policy, d.portions != nil)
+	hasDistributeRule := d.portions != nil
+	d.order = newTierOrder(viewer, &policy, hasDistributeRule)
 
 	d.placeCandidates()
 	d.selectEligible()
@@ -41,7 +51,7 @@ type decision struct {
 	// From the viewer and its policy.
 	order      tierOrder
 	portions   []portion // of the distribute rule that applies; nil without one
-	spillBelow uint32    // percent
+	spillBelow uint32    // with a lower percentage of ready endpoints, a group passes traffic on to others
 
 	// One index means the same cluster in all three lists.
 	candidates []Candidate
@@ -53,7 +63,7 @@ type decision struct {
 	activePriority uint32    // their Candidate.Priority
 
 	// Set by assignShares.
-	groups      []group // one for each tier, or groupsPerPortion for each portion if distributed
+	groups      []group // one for each tier or, if distributed, two for each portion: regular and demoted
 	distributed bool    // the distribute rule has set the shares, instead of the tiers
 }
 
@@ -78,11 +88,14 @@ const (
 func (d *decision) placeCandidates() {
 	for i := range d.candidates {
 		c := &d.candidates[i]
+
+		// Silent and Frozen clusters both send no heartbeats. A Frozen one stopped together with most others, so the
+		// fault is probably local, and only a Silent one is demoted.
 		isRemote := !isLocal(d.order.viewer, c)
 		isSilent := isRemote && c.Freshness == Silent
 
 		v := &d.verdicts[i]
-		v.Band = NextBand(c.Band, c.RTT)
+		v.Band = NextBand(c.Band, c.RTT) // its range of round-trip times, for tiers by latency
 		v.Stale = isRemote && c.Freshness != Fresh
 		v.frozen = isRemote && c.Freshness == Frozen
 		v.keepsTier = c.Health.KeepsTier

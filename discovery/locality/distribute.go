@@ -1,7 +1,8 @@
 package locality
 
 // A distribute rule replaces "the nearest first" with percentages, such as 80 for us-west1/* and 20 for us-east1/*.
-// Each pattern with its percentage is a portion.
+// Each pattern with its percentage is a portion. A load is a fraction of all answers, with fullLoad for 100 %, and a
+// group has the candidates that share one. Health is the part of its load that a group has enough ready endpoints for.
 
 // The candidates of a portion form two adjacent groups.
 const (

@@ -62,9 +62,11 @@ func (p *Plan) Without(candidate int) *Plan {
 }
 
 // rangePerLoad scales a load below fullLoad to the space of 64-bit numbers.
+// A load is a fraction of all answers in fixed point, with fullLoad for 100 %.
 const rangePerLoad = 1 << 64 / fullLoad
 
 // assignRanges gives each chosen candidate a range of 64-bit numbers in proportion to its share.
+// Each group (usually a tier) already has a range, which its candidates divide by weight.
 func (p *Plan) assignRanges(d *decision) {
 	if len(p.chosen) < 2 {
 		return

@@ -12,6 +12,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
+// This file compiles `routing` of watcher.yaml into the Policy that Decide takes for each service.
+
 // Policy is the compiled policy of one service. It is immutable. Its zero value is the
 // default: tiers by locality, no affinity.
 type Policy struct {
@@ -25,7 +27,7 @@ type distribution struct {
 	to   []portion // the most specific first
 }
 
-// portion is the share of one pattern in a distribute rule.
+// portion is the share of one pattern in a distribute rule, such as "us-west1/*: 80".
 type portion struct {
 	pattern Pattern
 	weight  uint32

@@ -7,7 +7,8 @@ import (
 )
 
 // Owners can rank their clusters with isthmus.dev/priority. Traffic never spills from one number to the next: an active
-// database and its standby must not both get clients.
+// database and its standby must not both get clients. A candidate's admission level says how fit it is for traffic;
+// lower is better there too.
 
 // findActivePriority returns the lowest priority number among the candidates at the best admission level. A pending
 // health check does not count against a candidate, or each start of a watcher would move the clients.
@@ -41,6 +42,7 @@ func (d *decision) setOutranked(i int) {
 		}
 	}
 
+	// Verdict.Priority is the place in the order of tiers, as in SRV records, and not the owner's number.
 	v := &d.verdicts[i]
 	v.Tier = d.order.tiers()[d.placements[i].rank]
 	v.Priority = min(len(d.order.tiers())+len(between), MaxPriorities-1)

@@ -5,7 +5,8 @@ import "cmp"
 // Reason is the rule that decided about a candidate.
 type Reason uint8
 
-// The reasons for candidates that are in, on standby, and out: see [Verdict]. The table reasons says what each means.
+// The reasons for candidates that are in (get answers), on standby (could serve, but others are preferred), and out.
+// The table reasons says what each means.
 const (
 	ReasonNone       Reason = iota // no verdict has it
 	ReasonChosen                   // in
@@ -68,7 +69,8 @@ func (r Reason) FailsChecks() bool {
 	return r == ReasonDown || r == ReasonDownSilent || r == ReasonPanic || r == ReasonLastResort
 }
 
-// inReason returns why a candidate is in.
+// inReason returns why a candidate is in. d.admitted is the state of the fittest candidates, so a bad one means that
+// there is no alternative. nearest says that no nearer tier gets traffic.
 func (d *decision) inReason(nearest bool) Reason {
 	switch {
 	case d.admitted == drained:
@@ -89,7 +91,8 @@ func (d *decision) inReason(nearest bool) Reason {
 func (d *decision) outReason(i int) Reason {
 	place := &d.placements[i]
 	if place.admission == partlyUp && !d.candidates[i].Spare {
-		// Another priority is active, so SRV records must not point to this candidate.
+		// Partly up and not drained, it would be on standby. But another priority is active, so SRV records must not
+		// point to it.
 		return ReasonDown
 	}
 	return cmp.Or(place.unusable, outReasons[place.admission])
@@ -99,7 +102,7 @@ func (d *decision) outReason(i int) Reason {
 var outReasons = [never + 1]Reason{
 	unchecked:   ReasonUnchecked,
 	drained:     ReasonDrained,
-	partlyUp:    ReasonDrained, // otherwise it is on standby
+	partlyUp:    ReasonDrained, // outReason has handled those that are not drained
 	gatewayDown: ReasonDown,
 	lastResort:  ReasonDownSilent,
 }

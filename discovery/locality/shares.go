@@ -7,6 +7,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
+// This file is the step of Decide that divides the answers among the tiers: sets of equally near clusters, ranked from
+// the nearest. A tier with too few ready endpoints spills a part of its traffic to the next.
+
 // fullLoad represents 100 % of the answers in fixed point. Sums are exact, so no tier gets traffic from a rounding
 // error and the order of the candidates does not matter.
 const fullLoad = 1 << 62

@@ -82,7 +82,8 @@ func (o *tierOrder) tiers() []Tier { return o.kinds[:o.count] }
 // firstRank returns the rank of the first tier of a kind.
 func (o *tierOrder) firstRank(kind Tier) int { return slices.Index(o.tiers(), kind) }
 
-// rankOf returns the rank of a candidate's tier. The band is used only with latency order.
+// rankOf returns the rank of a candidate's tier. The band, its range of round-trip times, is used only with latency
+// order. Without a measurement, it is guessed from the locality.
 func (o *tierOrder) rankOf(c *Candidate, band Band) int {
 	near := nearness(o.viewer, c)
 	if band == NoBand {

@@ -29,22 +29,25 @@ type Verdict struct {
 	Reason Reason
 	Detail string
 
-	frozen    bool // stale, but not demoted, because it is Frozen
+	frozen    bool // stale, but not demoted, because most clusters' heartbeats stopped together
 	keepsTier bool // missing heartbeats do not demote it; from Candidate.Health
 	outranked bool // on standby because of its priority number
 }
 
 // setVerdicts makes the verdicts from the loads of the groups, and lists the candidates that are in.
+// A group is usually a tier (equally near clusters), and its load is its fraction of all answers.
 func (p *Plan) setVerdicts(d *decision) {
 	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
 	for i := range p.Verdicts {
 		place := &d.placements[i]
-		if d.isOutranked(i) && place.admission <= d.admitted {
+		isFitToServe := place.admission <= d.admitted // lower levels are better
+		if d.isOutranked(i) && isFitToServe {
 			d.setOutranked(i)
 			continue
 		}
 
 		// A gateway that is partly up stays on standby, so that SRV records can point to the ports that are up.
+		// That does not apply if an operator has drained the cluster (Spare).
 		c := &d.candidates[i]
 		servesSomePorts := place.admission == partlyUp && !c.Spare && c.Priority == d.activePriority
 		if !d.admits(i) && !servesSomePorts {
@@ -84,14 +87,14 @@ func (d *decision) setVerdict(i, nearest int) {
 	}
 
 	switch {
-	case !d.admits(i):
+	case !d.admits(i): // the only ineligible candidates that get here are partly up
 		v.Reason = ReasonPartly
 	case !d.distributed:
 		v.Detail = d.tierDetail(v, place)
-	case place.portion == noPortion:
+	case place.portion == noPortion: // no pattern of the distribute rule matches it
 		v.Reason = ReasonUnmatched
 	default:
-		// The distribute rule has the first two tiers: one for all regular groups, and one for the demoted.
+		// The distribute rule has the first two tiers: the second is for clusters demoted for missing heartbeats.
 		v.Priority = place.group % groupsPerPortion
 		v.Weight = d.portionWeight(place, v.Weight)
 		v.Detail = d.portions[place.portion].text
