@@ -52,7 +52,7 @@ type serviceState struct {
 	entry     *entryBuilder                // the ServiceEntry that was converted to the Service; nil for a real Service
 	allSlices []*discoveryv1.EndpointSlice // Slices, and those that are marked as a remote cluster's
 	misplaced map[string]bool              // annotations that are misspelt or in the wrong place
-	keyword   string                       // the keyword in AnnotationGateway, or ""
+	keyword   string                       // the keyword in AnnotationGateway, such as "tunnel", or ""
 
 	// Set by readService.
 	kind      discovery.Kind
@@ -67,7 +67,7 @@ func Build(in Input) Result {
 	if in.Service == nil {
 		return Result{Reason: ReasonNoService}
 	}
-	if createdFor(in.Service) != "" {
+	if createdFor(in.Service) != "" { // Isthmus has created it for another Service
 		return Result{Reason: ReasonCreated}
 	}
 	return build(newServiceState(in), &report{})
@@ -75,6 +75,7 @@ func Build(in Input) Result {
 
 // newServiceState drops the related objects that must not affect the record.
 func newServiceState(in Input) *serviceState {
+	// Second is the Service that `expose` has created for this one. An unrelated Service may have the same name.
 	if second := in.Second; second != nil {
 		isDeleted := second.DeletionTimestamp != nil
 		if isDeleted || createdFor(second) != in.Service.Namespace+"/"+in.Service.Name {
@@ -108,11 +109,12 @@ func build(in *serviceState, r *report) Result {
 		return r.refusal(found.refused)
 	}
 	if found.hasPath() {
-		warnUnenforced(out, r)
+		warnUnenforced(out, r) // a plaintext gateway bypasses the rules for clients
 	}
 	unserved := in.diagnoseNoEndpoints(out, r)
 
-	// While an object lacks its address, the caller may put back the earlier gateways. They take precedence over the tunnel.
+	// While an object, such as a load balancer, is missing or lacks its address, the caller's Hold (see package kube)
+	// may put back the earlier gateways. They take precedence over the tunnel.
 	awaits := found.pending || found.missing
 	if awaits && in.Hold != nil {
 		in.Hold(out)
@@ -123,14 +125,15 @@ func build(in *serviceState, r *report) Result {
 		return r.addTo(Result{Reason: reason})
 	}
 
-	// Istio's subsets and port mappings need the complete record.
+	// Istio's subsets and translated ports need the complete record. A translated port is one of a ServiceEntry whose
+	// endpoints listen on another number.
 	in.addSubsets(out, r)
 	in.translatePorts(out, r)
 
 	// The record is final. The rest explains it to the Service's owner.
 	access := in.describeAccess(out, &found)
 	in.reportSkipped(out, access, r)
-	if unserved.Problem != "" && in.Cluster != nil {
+	if unserved.Problem != "" && in.Cluster != nil { // without the cluster's record, Access stays empty
 		access = unserved
 	}
 
@@ -187,7 +190,8 @@ func (in *serviceState) exportTime() int64 {
 	return at.Unix()
 }
 
-// addEndpoints reads and counts the endpoints. The record lists their addresses only if clients can connect to them directly.
+// addEndpoints reads and counts the endpoints. The record of a headless or external service lists their addresses.
+// That of a ClusterIP service does so only if remote clients can connect to its Pods directly.
 func (in *serviceState) addEndpoints(out *discovery.Service, r *report) {
 	endpoints, terminating := in.readEndpoints(r)
 	in.applyHealthChecks(endpoints, r)
@@ -202,7 +206,8 @@ func (in *serviceState) addEndpoints(out *discovery.Service, r *report) {
 	}
 	out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 
-	// In a manifest directory, all endpoints are written by hand, and only the kind tells external ones apart.
+	// In a manifest directory (Opts.Folder), all endpoints are written by hand,
+	// and only the kind tells external ones apart.
 	arePods := len(in.Service.Spec.Selector) > 0 || slices.ContainsFunc(in.Slices, listsPods)
 	out.ManualEndpoints = in.Opts.SharesNetwork && !arePods && !in.Opts.Folder
 }
