@@ -6,6 +6,8 @@ import (
 	"slices"
 )
 
+// Remote clusters can publish any address. This file decides which are safe to serve or dial, and finds CIDR overlaps.
+
 // metadataAddrs are the cloud metadata endpoints that are not link-local like 169.254.169.254. They hand out
 // credentials to any local process.
 var metadataAddrs = []netip.Addr{

@@ -103,6 +103,7 @@ func claimOf(r *row, host, localCluster string) (c claim, ok bool) {
 
 		ok = true
 		c.local = c.local || record.shape.packer.cluster == localCluster
+		// rare is never nil in a record with aliases.
 		if record.rare.exportedAt > 0 { // exports without a date come last
 			c.since = min(c.since, record.rare.exportedAt)
 		}

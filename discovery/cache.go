@@ -2,8 +2,9 @@ package discovery
 
 import "sync"
 
-// cache bounds the memory of unpacked entries. A row that was looked up keeps its Entry, and with it the memos of
-// readers, so that the next lookup costs nothing. The cache tracks those rows, and evicts entries beyond its limit.
+// cache bounds the memory of unpacked entries. A row that was looked up keeps its Entry, and with it what readers have
+// cached there, such as routing decisions, so that the next lookup costs nothing. The cache tracks those rows, and
+// evicts entries beyond its limit.
 type cache struct {
 	mu    sync.Mutex
 	rows  map[*row]struct{}

@@ -13,10 +13,10 @@ import (
 // them, and last the removal of services to which no alias points any more. Table.Alias relies on this order.
 type change struct {
 	*Table
-	packer *packer // of the cluster that writes
+	packer *packer // packs the records of the cluster that writes, and identifies them in a row
 
-	layoutChanged bool         // see Table.Layout
-	changedKeys   []Key        // for the journal
+	layoutChanged bool         // more than endpoint counts has changed: see Table.Layout
+	changedKeys   []Key        // for Table.ChangedSince
 	goneKeys      map[Key]bool // names that no cluster exports any more
 	newlyShared   []string     // names and aliases that the cluster adds, and that were in the table already
 
@@ -42,6 +42,7 @@ func (t *Table) beginChange(cluster string) *change {
 }
 
 // put adds or replaces the cluster's record of a service.
+// Readers may be using the name's row, so it makes a new one.
 func (c *change) put(s *Service) {
 	key := s.Key()
 	before, known := c.services.Load(key)
@@ -69,7 +70,7 @@ func (c *change) put(s *Service) {
 	}
 
 	c.services.Store(next.key, next)
-	c.cache.drop(before)
+	c.cache.drop(before) // also drops the routing decisions cached in the old Entry
 	c.changedKeys = append(c.changedKeys, next.key)
 	c.noteClaims(next, s.Aliases)
 }

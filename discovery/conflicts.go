@@ -7,6 +7,9 @@ import (
 	"slices"
 )
 
+// Two sites may use the same private addresses, so a remote gateway's address may belong to something else locally.
+// The watcher finds such addresses here, so that clients are not sent to the wrong server.
+
 // Conflict is an address that a remote cluster publishes for a service, and that belongs to something else locally.
 type Conflict struct {
 	At      netip.AddrPort // port 0 stands for all ports
@@ -19,8 +22,9 @@ type Conflict struct {
 }
 
 // Conflicts finds the remote gateways whose addresses belong to something else in the given cluster: to one of its own
-// gateways, or to one of holders, which describes its nodes and load balancers by address. There is one conflict for
-// each address and remote cluster. Clusters on the same network are skipped, because an address is unique there.
+// gateways, or to one of holders, which describes its nodes and load balancers by address. hosts has the addresses of
+// gateways with a host name. There is one conflict for each address, port, remote cluster and value of Common.
+// Clusters on the same network are skipped, because an address is unique there.
 func Conflicts(t *Table, cluster string, holders map[netip.Addr]string, hosts *GatewayStates) []Conflict {
 	return ConflictsTrusting(t, cluster, holders, hosts, func(string) bool { return true })
 }
@@ -36,7 +40,8 @@ func ConflictsTrusting(
 	}
 	local := own.collectLocalAddrs(t, holders, trusted)
 
-	// There are far fewer shapes than services. Usually they show no conflict, and the table need not be scanned.
+	// Services with the same ports, gateways and settings share a shape, so there are far fewer shapes than services.
+	// Usually they show no conflict, and the table need not be scanned.
 	suspects := map[string]*Cluster{}
 	for _, c := range records {
 		hasConflict := func(s Shape) bool { return len(local.conflicts(c, s.Service, hosts)) > 0 }
@@ -48,7 +53,7 @@ func ConflictsTrusting(
 		return nil
 	}
 
-	// Conflict.Service is empty in the keys, so that all services at one address make one conflict.
+	// Conflict.Service is empty in the keys, so that conflicts which differ only in their service become one.
 	firstService := map[Conflict]Key{}
 	t.Scan(func(e *Entry) bool {
 		for _, remote := range e.Candidates {
@@ -142,7 +147,7 @@ func (l *localAddrs) unheldPorts(s *Service) (ports []netip.AddrPort) {
 		for _, a := range s.Gateways[i].Addresses {
 			a = Destination(a)
 			if inPrivateRange(a) && l.holders[netip.AddrPortFrom(a, allPorts)] == "" {
-				ports = append(ports, portsAt(a, &s.Gateways[i], s)[1:]...)
+				ports = append(ports, portsAt(a, &s.Gateways[i], s)[1:]...) // the first stands for the whole address
 			}
 		}
 	}

@@ -6,6 +6,9 @@
 // commands read them and can wait for changes. Only a cluster itself writes its part, so nothing is merged: the newest
 // version wins.
 //
+// Inside the table, a row has all clusters' records of one service name, packed to save memory. A lookup unpacks it
+// into an [Entry]. A [Shape] is what several services of a cluster have in common, and is stored once.
+//
 // Everything the Table returns is immutable. A value that is given to it must not be changed any more.
 //
 // Start reading with these files:

@@ -13,6 +13,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/immutable"
 )
 
+// This file has the results of a watcher's health checks, in the form in which its agents get them to answer queries.
+
 // GatewayAddress is a port at an address of another cluster's gateway, and how it
 // is checked.
 type GatewayAddress struct {
@@ -97,7 +99,7 @@ func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress,
 			return key, s
 		}
 		if verdict.HasFailed(pathhealth.Port{AddrPort: key.AddrPort, Check: uint8(key.Check)}) {
-			return key, GatewayState{Known: true}
+			return key, GatewayState{Known: true, Up: false} // the verdict has the failures beyond the limit of states
 		}
 	}
 	return whole, GatewayState{}

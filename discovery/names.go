@@ -13,12 +13,14 @@ const MaxLabel = 63
 // names of namespaces, Services and clusters to be (RFC 1123): 1 to 63 of
 // [a-z0-9-], alphanumeric at both ends. The error does not repeat s.
 func ValidLabel(s string) error {
-	return validateLabel(s, false, "-", "is not a lower-case DNS label (a-z, 0-9 and inner '-')")
+	const allowUpper = false
+	return validateLabel(s, allowUpper, "-", "is not a lower-case DNS label (a-z, 0-9 and inner '-')")
 }
 
 // ValidLabelValue says why s is not a non-empty Kubernetes label value.
 func ValidLabelValue(s string) error {
-	return validateLabel(s, true, "-_.", "wants letters, digits and inner '-', '_' or '.'")
+	const allowUpper = true
+	return validateLabel(s, allowUpper, "-_.", "wants letters, digits and inner '-', '_' or '.'")
 }
 
 // validateLabel checks that s consists of letters and digits, with separators only in between.

@@ -131,6 +131,7 @@ func (r packed) aliases() []string {
 }
 
 // sameLayout reports whether two records differ only in their numbers of endpoints, and both or none has a ready one.
+// Shapes are interned, so their pointers are compared.
 func (r packed) sameLayout(o packed) bool {
 	return r.shape == o.shape && r.ip == o.ip && r.exportedAt == o.exportedAt &&
 		reflect.DeepEqual(r.rare, o.rare) && r.ready() == o.ready()

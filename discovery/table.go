@@ -27,11 +27,11 @@ type Table struct {
 	generation atomic.Uint64
 	layout     atomic.Uint64
 	cache      cache
-	journal    journal
+	journal    journal // the names that changed last, for ChangedSince
 
 	// Published hosts.
 	hosts     hostTable
-	sightings atomic.Pointer[sighting.Reports] // written under mu
+	sightings atomic.Pointer[sighting.Reports] // what each cluster's checks see of them; written under mu
 
 	changed  Signal
 	loaded   atomic.Bool

@@ -25,7 +25,8 @@ type Update struct {
 	// Hosts and RemovedHosts are like Services and Removed, for published hosts.
 	Hosts        []*Host
 	RemovedHosts []HostKey
-	// Sightings replaces the cluster's report, and an empty one removes it. Nil leaves it as it is.
+	// Sightings replaces the cluster's report of its checks of published hosts, and an empty one removes it.
+	// Nil leaves it as it is.
 	Sightings sighting.Report
 
 	// Routed names the Services whose local clients pass through the tunnel. A publisher never omits them.
@@ -80,12 +81,13 @@ func (t *Table) Drop(cluster string) {
 	defer t.mu.Unlock()
 
 	c := t.beginChange(cluster)
-	for _, key := range t.missingLocked(cluster, nil) {
+	for _, key := range t.missingLocked(cluster, nil) { // all of its keys
 		c.remove(key)
 	}
 	c.commit()
 	delete(t.packers, cluster)
 
+	// A whole update without content removes everything.
 	t.hosts.apply(cluster, &Update{Whole: true})
 	t.applySightingsLocked(cluster, &Update{Whole: true})
 
