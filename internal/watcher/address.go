@@ -10,55 +10,62 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 )
 
-// addressStatus says why the watcher cannot get its gossip address from the API server, for `isthmus status`.
-type addressStatus struct {
-	err      error     // nil if there is nothing to report
-	since    time.Time // when the failures began
-	wasFound bool      // some lookup has succeeded
+// This file tells `isthmus status` about two problems with the API server: it does not supply the address that this
+// watcher should advertise for gossip, or it does not respond at all. Both reach package status as State.NoAddress,
+// where a *url.Error means the second.
+
+// apiProblem is a failed lookup of the gossip address, or an outage of the API server.
+type apiProblem struct {
+	err        error     // nil if there is nothing to report
+	since      time.Time // when the failures began
+	hasAddress bool      // this lookup or an earlier one has succeeded
 }
 
-// findAddress gets the address that this watcher advertises from the API server. It runs twice a minute, so it also
-// detects an unreachable API server.
+// findAddress gets the address that this watcher advertises from the API server. The gossip pool calls it twice a
+// minute, so it also detects an unreachable API server.
 func (w *Watcher) findAddress(ctx context.Context) (string, error) {
 	address, err := kube.GossipAddress(ctx, w.client, w.virtual.namespace, os.Getenv("NODE_NAME"))
 
-	next := &addressStatus{err: err, since: time.Now(), wasFound: err == nil}
-	if before := w.addressStatus.Load(); before != nil {
-		next.wasFound = next.wasFound || before.wasFound
+	next := &apiProblem{err: err, since: time.Now(), hasAddress: err == nil}
+	if before := w.addressProblem.Load(); before != nil {
+		next.hasAddress = next.hasAddress || before.hasAddress
 		if before.err != nil {
 			next.since = before.since
 		}
 	}
-	if next.wasFound && !isUnreachable(err) {
-		next.err = nil // the previous address is still in use
+
+	// Once there is an address, the pool keeps using it, so only an outage is worth a report.
+	if next.hasAddress && gotResponse(err) {
+		next.err = nil
 	}
 
-	w.addressStatus.Store(next)
+	w.addressProblem.Store(next)
 	return address, err
 }
 
-// isUnreachable reports whether a request got no response from the API server.
-func isUnreachable(err error) bool { return errors.As(err, new(*url.Error)) }
+// gotResponse reports whether a request was answered, even if with an error. net/http returns a *url.Error otherwise.
+func gotResponse(err error) bool { return !errors.As(err, new(*url.Error)) }
 
 // apiOutageAfter is how long requests must fail to make an outage. It exceeds the timeout of one request.
 const apiOutageAfter = 6 * time.Second
 
-// apiOutage returns nil unless the API server has been unreachable for some time. findAddress would notice that only
-// later, and does not run in a private cluster or with gossip.advertise.
-func (w *Watcher) apiOutage() *addressStatus {
+// apiOutage returns the outage that the leader election has noticed, once it has lasted for apiOutageAfter, or else
+// nil. findAddress would notice it only later, and does not run in a private cluster or with gossip.advertise.
+func (w *Watcher) apiOutage() *apiProblem {
 	since, err := w.source.APIOutage()
 	if err == nil || time.Since(since) < apiOutageAfter {
 		return nil
 	}
 
-	// Report an error response, such as a load balancer's 503, as an unreachable API server too.
-	if !isUnreachable(err) {
+	// An error response, such as a load balancer's 503, is an outage too. Wrap it in a *url.Error, because package
+	// status recognizes an outage by that type. The URL is not shown.
+	if gotResponse(err) {
 		err = &url.Error{Op: "Get", URL: kube.LeaseName, Err: err}
 	}
-	return &addressStatus{err: err, since: since}
+	return &apiProblem{err: err, since: since}
 }
 
-// apiDownFor returns the duration of the apiOutage, or 0.
+// apiDownFor returns the duration of the apiOutage, or 0. Heartbeats carry it to remote clusters.
 func (w *Watcher) apiDownFor() time.Duration {
 	if outage := w.apiOutage(); outage != nil {
 		return time.Since(outage.since)

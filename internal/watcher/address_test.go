@@ -25,9 +25,9 @@ func TestNoAddress(t *testing.T) {
 		return true, &corev1.ServiceList{Items: []corev1.Service{*service}}, away
 	})
 	w := &Watcher{client: client, virtual: &virtualIPs{namespace: "isthmus"}}
-	find := func() *addressStatus {
+	find := func() *apiProblem {
 		_, _ = w.findAddress(t.Context())
-		return w.addressStatus.Load()
+		return w.addressProblem.Load()
 	}
 	first := find()
 	require.ErrorContains(t, first.err, "has no address yet")

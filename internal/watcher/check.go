@@ -20,6 +20,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 )
 
+// This file is `isthmus check`: it finds the errors that a watcher would report, without starting one.
+
 // Check validates the files that a configuration refers to. It opens no port or connection and writes no file. The error
 // has one line per problem. Notes, such as which manifests were read, go to out.
 func Check(c *config.Config, out io.Writer) error {
@@ -160,7 +162,8 @@ func isOnlyInPod(c *config.Config, mount string, files ...string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// offlineRouting is requestRouting for a watcher.yaml that is only checked.
+// offlineRouting implements [kube.RequestRouting] for a watcher.yaml that is only checked. There is no tunnel that
+// could take the rules for HTTP requests.
 type offlineRouting struct{ config *config.Config }
 
 func (offlineRouting) PerRequest(discovery.Key) bool { return true } // package manifest decides that from the files

@@ -37,7 +37,7 @@ func (w *Watcher) findConflicts(ctx context.Context) error {
 		holders := w.source.Holders()
 		gateways := w.replica.Gateways()
 		if holders == nil || !w.replica.Ready() {
-			return
+			return // the local or the remote addresses are not known yet
 		}
 
 		needsSearch := inputs.update(w.table, w.config.Cluster, holders, gateways)
@@ -66,7 +66,8 @@ func (w *Watcher) recordConflicts(found []discovery.Conflict) {
 	w.view.change(func(v *discovery.Viewer) { v.Taken = discovery.FormatTaken(found) })
 }
 
-// withoutShared drops the conflicts that are shared load balancers.
+// withoutShared drops the harmless conflicts: if both clusters list an address for the same service, they share a load
+// balancer, and the address stays in the answers.
 func withoutShared(all []discovery.Conflict) []discovery.Conflict {
 	return slices.DeleteFunc(slices.Clone(all), func(c discovery.Conflict) bool { return c.Common })
 }
@@ -99,7 +100,7 @@ func (in *conflictInputs) update(t *discovery.Table, cluster string, holders map
 // localAddresses returns the addresses that a remote gateway can conflict with.
 func localAddresses(t *discovery.Table, cluster string, holders map[netip.Addr]string) map[netip.Addr]bool {
 	var gateways []discovery.Gateway
-	for _, shape := range t.Shapes(cluster) {
+	for _, shape := range t.Shapes(cluster) { // a shape stands for services with equal ports, gateways and settings
 		gateways = append(gateways, shape.Service.Gateways...)
 	}
 	if local := discovery.FindCluster(*t.Records(), cluster); local != nil {
@@ -108,6 +109,7 @@ func localAddresses(t *discovery.Table, cluster string, holders map[netip.Addr]s
 		}
 	}
 
+	// Destination unwraps an IPv4 address that is embedded in an IPv6 one.
 	all := map[netip.Addr]bool{}
 	for addr := range holders {
 		all[discovery.Destination(addr)] = true

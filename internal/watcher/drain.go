@@ -62,7 +62,7 @@ func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
 	return nil
 }
 
-// DrainState implements source.
+// DrainState implements source for a watcher without an API server. It reads the file that Drain writes.
 func (s stateDir) DrainState(ctx context.Context) (kube.DrainState, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainReadTimeout)
 	defer cancel()
@@ -137,7 +137,8 @@ func (w *Watcher) hiddenServices() (services []discovery.Key) {
 		return nil
 	}
 
-	// This runs at every poll, so scan the table only if there may be something to hide.
+	// This runs at every poll, so scan the table only if there may be something to hide. A shape stands for
+	// many services with equal settings, so there are few to check.
 	ignoresDrain := func(c *discovery.Cluster) bool { return c != local && !c.Knows(discovery.Drainable) }
 	isDrainedShape := func(s discovery.Shape) bool { return local.Drained || s.Service.Drained }
 	if !slices.ContainsFunc(records, ignoresDrain) || !slices.ContainsFunc(w.table.Shapes(local.Name), isDrainedShape) {

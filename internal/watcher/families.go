@@ -11,6 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
+// A remote cluster is of no use to clients that lack the IP family of its addresses. So the watcher tells the agents
+// whether local clients have IPv4, IPv6 or both.
+
 const (
 	// familiesSoon is how long changes of the table are collected before the clients' families are detected again.
 	familiesSoon = 100 * time.Millisecond

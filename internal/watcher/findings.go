@@ -45,7 +45,10 @@ func (f *findings) Found(update kube.Finding) {
 	}
 
 	// The source reports an object's published hosts separately, so an update replaces only findings of its own kind.
-	isReplaced := func(old finding.Finding) bool { return (old.Code == finding.NotPublished) == update.IsAboutHosts }
+	isReplaced := func(old finding.Finding) bool {
+		wasAboutHosts := old.Code == finding.NotPublished
+		return wasAboutHosts == update.IsAboutHosts
+	}
 	found = append(slices.DeleteFunc(slices.Clone(byObject[name]), isReplaced), found...)
 	if len(found) == 0 {
 		delete(byObject, name)

@@ -16,7 +16,8 @@ func (w *Watcher) initGossip() (err error) {
 	memory := gossip.OpenMemory(c.State, w.log) // the members known before a restart
 	join := seeds(c)
 	findAddress := w.findAddress
-	if w.isPrivate() { // the pool then has only local watchers: see relays.go
+	if w.isPrivate() {
+		// A private cluster reaches remote ones through relays (relays.go), so its pool has only local watchers.
 		memory = &gossip.Memory{}
 		findAddress = w.localAddress
 	}

@@ -25,7 +25,7 @@ func (w *Watcher) initHosts() error {
 	w.hosts = steer.New(steer.Config{
 		Table:   w.table,
 		Viewer:  w.replica.View,
-		IsStale: func() bool { return false },
+		IsStale: func() bool { return false }, // only an agent's table goes stale, when it loses its watcher
 		Logger:  w.log,
 		Report:  func(r sighting.Report) { w.publisher.Update(discovery.Update{Sightings: r}) },
 	})
@@ -40,7 +40,7 @@ func (w *Watcher) followHosts(ctx context.Context) error {
 	startChecks := sync.OnceFunc(func() { steering.Go(func() { _ = w.hosts.Run(ctx) }) }) // it ends with ctx
 
 	started := time.Now()
-	ticks := time.Tick(readEvery)
+	ticks := time.Tick(readEvery) // as often as watcher.yaml is read
 	var missing []string
 	for {
 		missing = w.updateMissing(missing, started)
@@ -71,7 +71,8 @@ func (w *Watcher) updateMissing(missing []string, started time.Time) []string {
 	})
 }
 
-// nameServerSettings returns the encoded settings of the name servers, or "" if publishing is off.
+// nameServerSettings returns the encoded settings of the name servers, or "" if publishing is off. missing is the
+// result of updateMissing.
 func (w *Watcher) nameServerSettings(missing []string) string {
 	c := w.live.Load()
 	if !c.Publish.IsOn() {
@@ -105,7 +106,7 @@ func silentClusters(all []*discovery.Cluster, local string, heard func(string) (
 // heartbeats is what a replica knows about the liveness of remote clusters.
 type heartbeats interface {
 	Heard(cluster string) (time.Time, bool)
-	Behind() map[string]string
+	Behind() map[string]string // the clusters whose latest records cannot be pulled, each with the reason
 	IsLeaderless(cluster string) bool
 }
 

@@ -34,7 +34,7 @@ func (w *Watcher) newKubernetes(c kube.Config) (source, error) {
 		return nil, err
 	}
 
-	w.replica.ArchiveIn(local)
+	w.replica.ArchiveIn(local) // so that the remote records survive a restart of all local watchers
 	w.client = clients.Kubernetes
 	w.virtual.namespace = namespace
 	w.virtual.local = local
@@ -72,7 +72,8 @@ func connectKubernetes(c *config.Config) (clients kube.Clients, namespace string
 
 // initImports creates the controller for Services with isthmus.dev/import, whose ClusterIPs can route to remote clusters.
 func (w *Watcher) initImports(local *kube.Source) {
-	// w.api does not exist yet, hence the closure.
+	// observe says why the local tunnel cannot use a backend, according to its reports. w.api does not exist yet,
+	// hence the closure.
 	observe := func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }
 
 	w.virtual.imports = failover.Controller{

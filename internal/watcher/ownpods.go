@@ -14,6 +14,7 @@ import (
 )
 
 // The watcher finds the other Pods of Isthmus in the EndpointSlices of these Services, in its own namespace.
+// The methods belong to virtualIPs because it has the Kubernetes objects: v.local, which is nil without an API server.
 const (
 	agentService  = "isthmus-dns"
 	tunnelService = "isthmus-tunnel"
@@ -73,7 +74,9 @@ func (v *virtualIPs) ownPods(service, port string) iter.Seq2[netip.AddrPort, dis
 	}
 }
 
-// isListed reports whether the tunnel Pod with these addresses is a ready endpoint of an importing Service or a virtual IP.
+// isListed reports whether the tunnel Pod with these addresses is a ready endpoint of an importing Service or a
+// virtual IP. A terminating tunnel Pod queries this, to keep serving while clients are sent to it. known is false
+// until the source has read the cluster.
 func (v *virtualIPs) isListed(addrs []netip.Addr) (listed, known bool) {
 	if v.local == nil {
 		return false, true

@@ -44,8 +44,8 @@ func (w *Watcher) lead(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	background.Go(func() { w.source.Report(ctx) })
-	background.Go(func() { w.replica.KeepArchive(ctx) })
+	background.Go(func() { w.source.Report(ctx) })       // tells the owners of Services whether they are exported
+	background.Go(func() { w.replica.KeepArchive(ctx) }) // saves the remote records for a restart of all watchers
 
 	if err := w.publisher.Lead(ctx, w.source); err != nil {
 		w.log.Error("publishing ended", "error", err)

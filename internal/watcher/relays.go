@@ -87,7 +87,8 @@ func (w *Watcher) relayAddresses(cluster string) (hops []relay.Hop, seeds []stri
 	return hops, seeds
 }
 
-// checkRelayed is the health check of a tunnel behind a relay.
+// checkRelayed is the health check of a tunnel behind a relay. It returns probe.ErrDirect to the prober if the target
+// is not behind one.
 func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Duration, error) {
 	paths := w.paths()
 	via := paths.View().RelayAt(t.Cluster, t.Addr)

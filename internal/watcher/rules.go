@@ -6,6 +6,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 )
 
+// The source reads routing rules from Istio objects, but their effect depends on the whole clusterset. This file
+// supplies those facts, to the source and to the checks that warn about rules.
+
 // requestRouting implements [kube.RequestRouting]. Through it, the source gives the tunnel its rules for HTTP requests.
 type requestRouting struct{ *Watcher }
 

@@ -60,6 +60,7 @@ type reader interface {
 	SetOmitted(services []discovery.Key, hosts, displaced []discovery.HostKey)
 	// RuleUses says how far each routing object, such as a DestinationRule, applies.
 	RuleUses() []*istio.Use
+	// Confirmer reads the objects again before the publisher removes most services at once.
 	replica.Confirmer
 	// ConfirmHosts is Confirm for hosts. The publisher finds it by type assertion.
 	ConfirmHosts(ctx context.Context, gone []discovery.HostKey) error
@@ -116,7 +117,7 @@ func (w *Watcher) settings() kube.Settings {
 	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: c.Record(), Routing: c.Routing, Publish: &c.Publish}
 
 	s.Cluster.UID = cmp.Or(w.config.UID, w.uid)
-	s.Cluster.Instance = w.uid
+	s.Cluster.Instance = w.uid // tells apart two clusters whose watcher.yaml declares the same uid
 	s.Cluster.Version = w.options.Version
 	s.Cluster.Features = discovery.Features()
 	s.Cluster.Drained = drain.Drained

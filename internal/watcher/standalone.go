@@ -13,9 +13,9 @@ import (
 // standalone is a source without an API server. Its cluster has one watcher, which needs no election
 // to publish.
 type standalone struct {
-	reader
-	stateDir
-	persist.Store
+	reader        // reads manifests, or the services in watcher.yaml
+	stateDir      // has the drain flag
+	persist.Store // keeps the epoch, the known clusters and the revocations in stateDir
 }
 
 func (w *Watcher) newStandalone(c kube.Config) (source, error) {

@@ -22,7 +22,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
-// state gathers the state of all parts, from which package status derives its reports.
+// state gathers the state of all parts. Package status calls it for HTTP requests, and every second in RunSampler. It
+// derives not only reports from it, but also the watcher's readiness and the observations that failover acts on, such
+// as that the tunnel cannot reach a cluster.
 func (w *Watcher) state() status.State {
 	c := w.live.Load()
 	lastReload := w.reloads.last()
@@ -104,9 +106,10 @@ func (w *Watcher) addLocalStatus(s *status.State) {
 	s.NotSaved = w.stateFailure.current()
 	s.Viewer = w.replica.View()
 
-	if address := cmp.Or(w.apiOutage(), w.addressStatus.Load()); address != nil {
-		s.NoAddress = address.err
-		s.NoAddressSince = address.since
+	// NoAddress also carries an outage of the API server, which takes precedence.
+	if problem := cmp.Or(w.apiOutage(), w.addressProblem.Load()); problem != nil {
+		s.NoAddress = problem.err
+		s.NoAddressSince = problem.since
 	}
 }
 
@@ -126,7 +129,7 @@ func (w *Watcher) addMemberStatus(s *status.State, c *config.Config) {
 	// A routing rule that matches no cluster in the table may be meant for an absent one.
 	s.Site = w.site()
 	if len(absent) > 0 {
-		s.Site.Table = nil
+		s.Site.Table = nil // says that the remote clusters are not all known
 	}
 }
 
@@ -201,8 +204,8 @@ func (w *Watcher) outdated() []kube.Outdated {
 	})
 }
 
-// firstSeen tracks when each name first appeared in a list. Only Watcher.state updates it, which the kubelet's probes
-// cause every 2 s.
+// firstSeen tracks when each name first appeared in a list. Only Watcher.state updates it, which
+// status.Server.RunSampler calls every second.
 type firstSeen struct {
 	mu    sync.Mutex
 	names map[string]time.Time // guarded by mu

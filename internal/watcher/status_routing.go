@@ -9,6 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
 
+// This file describes the active routing policy for status reports. The view (view.go) holds its two sources:
+// `routing` in watcher.yaml, and the cluster's Istio DestinationRules.
+
 // ruleSource names the DestinationRule that routes a service. It returns "" if the rule is in watcher.yaml, or there is none.
 func (v *view) ruleSource(service discovery.Key) string {
 	v.mu.Lock()

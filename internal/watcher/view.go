@@ -18,7 +18,8 @@ type view struct {
 	configured  locality.Routing     // from watcher.yaml
 	objectRules []export.RoutingRule // from DestinationRules
 
-	// notify must not block. It is called with the lock held, so that an older Viewer cannot overtake a newer one.
+	// notify is Replica.SetView, which streams the Viewer to agents and tunnels. It must not block: it is called with
+	// the lock held, so that an older Viewer cannot overtake a newer one.
 	notify func(discovery.Viewer)
 }
 
@@ -38,7 +39,7 @@ func (w *Watcher) initView() error {
 		Routing:    routing,
 		VirtualIPs: c.Import.VirtualIPs,
 		IPFamilies: cmp.Or(c.Import.IPFamilies, w.detectClientFamilies()),
-		Taken:      discovery.TakenUnknown, // until recordConflicts
+		Taken:      discovery.TakenUnknown, // remote addresses in use locally; recordConflicts sets them
 
 		// The tunnel's policy.
 		RequireTunnel:   c.Security.RequireTunnel,

@@ -28,9 +28,9 @@ import (
 const (
 	// virtualSoon is how long changes are collected before the virtual IPs are reconciled.
 	virtualSoon = 50 * time.Millisecond
-	// virtualLate is how often they are reconciled without a change: time alone makes heartbeats expire and new
+	// virtualEvery is how often they are reconciled without a change: time alone makes heartbeats expire and new
 	// addresses usable.
-	virtualLate = 500 * time.Millisecond
+	virtualEvery = 500 * time.Millisecond
 )
 
 // virtualIPs gathers the inputs from which package virtual plans the virtual IPs, and hands out the plan: agents get
@@ -44,9 +44,9 @@ type virtualIPs struct {
 	tunnel  *tunnel.Process // nil unless the tunnel runs in this process
 
 	// These fields are zero without an API server.
-	local     objects
-	namespace string // the watcher's namespace
-	imports   failover.Controller
+	local     objects             // the Kubernetes source
+	namespace string              // the watcher's namespace
+	imports   failover.Controller // manages the Services with isthmus.dev/import
 
 	// Only run changes these fields.
 	isRetired  bool // the local cluster has been removed from the clusterset
@@ -67,7 +67,7 @@ func (v *virtualIPs) run(ctx context.Context) error {
 		return nil
 	}
 
-	return wake.OnChange(ctx, virtualSoon, virtualLate, v.reconcile, changes...)
+	return wake.OnChange(ctx, virtualSoon, virtualEvery, v.reconcile, changes...)
 }
 
 // reconcile brings the virtual IPs up to date.
@@ -104,7 +104,8 @@ func (v *virtualIPs) reconcileLoopback(c *config.Config, before virtual.IPs, wor
 	world.Existing = plan.OnLoopback(c.Cluster + ":" + port)
 	plan = plan.Next(world)
 
-	// A service that arrived between the two plans has no address yet. Released tunnels would listen for it on all addresses.
+	// A service that arrived between the two plans has no address yet. Omit its ports, or tunnels of earlier releases
+	// would listen for it on all addresses.
 	ports := maps.Clone(plan.Ports)
 	maps.DeleteFunc(ports, func(service discovery.Key, _ []discovery.VirtualPort) bool {
 		return len(plan.Usable[service]) == 0

@@ -11,6 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover"
 )
 
+// On Kubernetes, a virtual IP is the ClusterIP of a Service that the leader creates for a service of the clusterset.
+// This file gives package virtual the existing objects, in a virtual.World, and gives the source the planned ones.
+
 // The source groups the objects that it creates by the setting of watcher.yaml that asks for them.
 const (
 	// virtualSetting asks for virtual IPs as Services in the watcher's namespace.
@@ -21,8 +24,8 @@ const (
 
 // objects is the part of [kube.Source] that virtual IPs need.
 type objects interface {
-	LookAt(service discovery.Key)
-	CreatedServices(setting string) map[discovery.Key]*corev1.Service
+	LookAt(service discovery.Key)                                     // enqueues a service for reconciliation
+	CreatedServices(setting string) map[discovery.Key]*corev1.Service // nil until the cluster has been read
 	CreatedChanged() <-chan struct{}
 	Namespace(name string) *corev1.Namespace
 	Service(service discovery.Key) *corev1.Service
@@ -52,6 +55,8 @@ func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, w
 	if svc := v.local.Service(tunnelKey); svc != nil {
 		world.TunnelSelector = svc.Spec.Selector
 	}
+
+	// These slices show which of the tunnel's ports are assigned to services already.
 	world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
 	world.Listed = v.local.ImportSlices()
 	if c.MCS {
@@ -139,6 +144,8 @@ func (v *virtualIPs) makers() map[string]kube.Maker {
 	}
 }
 
+// makerFor returns the maker for virtualSetting or mcsSetting. A reservation, the object that records a service's port
+// numbers, is in the watcher's namespace, and so always belongs to virtualSetting.
 func (v *virtualIPs) makerFor(setting string) kube.Maker {
 	isMCS := setting == mcsSetting
 	return func(service discovery.Key) (wanted []kube.Object, known bool) {

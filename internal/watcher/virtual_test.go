@@ -212,7 +212,7 @@ func TestVirtualIPsFollow(t *testing.T) {
 		w.publish("east", 1, "web 30080", "plain 80")
 		w.require("web.shop")
 		require.Empty(t, w.replica.Gateways().Virtual, "kube-proxy may not know it yet")
-		time.Sleep(virtual.NewFor + virtualLate)
+		time.Sleep(virtual.NewFor + virtualEvery)
 		require.Len(t, w.replica.Gateways().Virtual, 1)
 
 		w.publish("north", 2, "web 31080")

@@ -7,7 +7,8 @@
 //
 // Start reading in watch.go: [Watcher] lists the parts, [New] connects them, and [Watcher.Run] runs them. Then follow a
 // record through source.go, publisher.go and gossip.go. The optional layers begin in tunnel.go, relays.go, virtual.go
-// and hosts.go. status.go and check.go only report, for `isthmus status` and `isthmus check`.
+// and hosts.go. status.go gathers the state behind `isthmus status`, the readiness probe, and the observations that
+// failover acts on. check.go is `isthmus check`.
 package watcher
 
 import (
@@ -116,15 +117,15 @@ type Watcher struct {
 	virtual       *virtualIPs
 	hosts         *steer.Steerer
 
-	// The HTTP API, and what only it reports: api.go, status.go.
-	http          net.Listener
-	api           *status.Server
-	findings      findings
-	agents        agents.Checker
-	dns           *clusterdns.Checker // nil unless the watcher runs in a Pod
-	addressStatus atomic.Pointer[addressStatus]
-	stateFailure  writeFailure
-	absent        firstSeen // remote clusters that are connected and have published nothing
+	// The HTTP API, and the problems that it reports: api.go, status.go.
+	http           net.Listener
+	api            *status.Server
+	findings       findings
+	agents         agents.Checker
+	dns            *clusterdns.Checker        // nil unless the watcher runs in a Pod
+	addressProblem atomic.Pointer[apiProblem] // from findAddress; nil before its first call
+	stateFailure   writeFailure
+	absent         firstSeen // remote clusters that are connected and have published nothing
 }
 
 // New reads all files and binds all ports of a watcher, so that errors show before anything runs.
@@ -187,7 +188,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 // parts returns all that runs in a watcher. The parts stop in reverse order, so each can use those above it until it ends.
 func (w *Watcher) parts() []lifecycle.Part {
 	return []lifecycle.Part{
-		// Serve status and metrics.
+		// Serve status and metrics. RunSampler also refreshes the observations that failover acts on.
 		{Name: "http", Run: func(ctx context.Context) error { return w.api.Serve(ctx, w.http) }},
 		{Name: "rates", Run: w.api.RunSampler},
 		{Name: "tunnel reports", Run: w.tunnelReports.Run},
