@@ -33,7 +33,7 @@ func newOwnAddrs(advertised netip.AddrPort, resolved []netip.AddrPort) *ownAddrs
 	return own
 }
 
-// update records the result of a lookup, and reports whether the metadata has changed.
+// update records the result of a lookup of the host name, and reports whether the metadata has changed.
 func (o *ownAddrs) update(resolved []netip.AddrPort) (changed bool) {
 	for addr := range o.misses {
 		o.misses[addr]++

@@ -11,6 +11,10 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
+// A member must tell its peers where to reach it, usually at a load balancer that may appear late or be replaced.
+// Pool.Run gets that address from resolveAdvertise, and joins again when followAddresses finds it obsolete. The other
+// addresses of the same host name, the further addresses, can change without that (address.go).
+
 const (
 	// The advertised name is resolved every addressCheckInterval, and an address counts as removed after
 	// addressMissThreshold misses in a row. DNS returns only a varying subset of a large cloud load balancer's
@@ -38,7 +42,7 @@ func (p *Pool) resolveAdvertise(ctx context.Context) *ownAddrs {
 		p.log.Warn("no address to advertise yet: remote clusters cannot reach this watcher", "address", address, "error", err)
 		if addr, ok := p.fallbackAddress(ctx); ok {
 			p.log.Info("gossip started without a public address", "advertise", addr.String())
-			return newOwnAddrs(addr, nil)
+			return newOwnAddrs(addr, nil) // nothing was resolved, so addr does not count as public
 		}
 		if !backoff.Sleep(ctx, jitter(backoff.Delay(firstRetry, rejoinInterval, failures))) {
 			return nil

@@ -25,7 +25,8 @@ const (
 	delegateProtocol = 1
 )
 
-// delegate receives membership events. memberlist usually calls it with its lock held, so it must not call memberlist.
+// delegate applies memberlist's events to the roster, our own member list, and vetoes invalid members. memberlist
+// usually calls it with its lock held, so it must not call memberlist.
 type delegate struct {
 	*Pool
 	packetsCtx context.Context // ends after we have left the pool
@@ -50,7 +51,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	wake.Notify(d.membersChanged)
 }
 
-// NotifyUpdate notes a member's further addresses.
+// NotifyUpdate notes the addresses that a member has beside its advertised one.
 func (d *delegate) NotifyUpdate(n *memberlist.Node) {
 	d.roster.setOthers(n.Name, decodeMeta(nodeAddr(n), n.Meta))
 }

@@ -7,6 +7,9 @@
 //	Send ────────▶ one packet ───▶ Transport ───▶ queue ───▶ HandleMessage
 //	memberlist ──▶ its packets ──▶ Transport ───▶ gate ────▶ memberlist
 //
+// A member is one watcher. A seed is a configured address through which it joins. In a push/pull, two members exchange
+// their whole member lists over a stream.
+//
 // Start at [Pool.Run] in pool.go. join.go finds other members, and roster.go lists them. adapter.go and delegate.go
 // connect memberlist to the Transport and to that list. advertise.go finds this member's own address.
 //

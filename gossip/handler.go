@@ -2,8 +2,9 @@ package gossip
 
 import "context"
 
-// Handler receives the pool's messages. Its methods run on one goroutine, in order of arrival, and may call the Pool.
-// Messages queue while a method runs, and are dropped and counted if the queue is full.
+// Handler receives the pool's messages. In a watcher, it is replica.Replica. Its methods run on one goroutine, in
+// order of arrival, and may call the Pool. Messages queue while a method runs, and are dropped and counted if the
+// queue is full.
 type Handler interface {
 	// HandleMessage handles a message. The sender may be a relay instead of the author. The handler owns msg. A message
 	// may be delivered more than once.

@@ -20,7 +20,7 @@ import (
 )
 
 // A member joins the pool by exchanging member lists with any other member. It tries two kinds of targets: the
-// configured seeds (seed.go), and members that it has lost (lost.go).
+// configured seeds (seed.go), and lost members, which memberlist has declared dead (lost.go).
 
 const (
 	// rejoinInterval is how often seeds and lost members are tried.
@@ -131,7 +131,8 @@ func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
 		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", err.Error())
 	}
 
-	if len(targets) > 0 && len(failed) == 0 {
+	joinedThroughBalancer := len(targets) > 0 && len(failed) == 0
+	if joinedThroughBalancer {
 		return balancedRejoinInterval
 	}
 	return rejoinInterval

@@ -10,6 +10,8 @@ import (
 
 // memberlist soon forgets a dead member. The roster keeps it as a lost member for lostRetention, so that the pool can
 // rejoin through it after a partition or a restart (join.go).
+//
+// A member is active if it has sent us a packet within activeWindow, whatever memberlist says about it.
 
 // lostMember is a member that memberlist has declared dead.
 type lostMember struct {
@@ -72,7 +74,7 @@ func (r *roster) addLostLocked(name string, m lostMember) {
 // forgetLocked removes a lost member.
 func (r *roster) forgetLocked(name string) {
 	delete(r.lost, name)
-	delete(r.others, name)
+	delete(r.others, name) // its addresses beside the advertised one
 	r.markChangedLocked()
 }
 

@@ -91,7 +91,7 @@ type Pool struct {
 	cfg     Config
 	log     *slog.Logger // suppresses repeated lines, unlike cfg.Logger
 	metrics *metrics
-	roster  *roster
+	roster  *roster // the member list, which outlives each memberlist
 
 	messages       chan Packet   // the Handler's queue
 	membersChanged chan struct{} // triggers Handler.PeersChanged
@@ -159,7 +159,7 @@ func (p *Pool) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		own := p.resolveAdvertise(ctx)
 		if own == nil {
-			break
+			break // ctx has ended
 		}
 		if err := p.runWithAddress(ctx, own); err != nil {
 			return err
@@ -187,7 +187,7 @@ func (p *Pool) runWithAddress(ctx context.Context, own *ownAddrs) error {
 		packets:    make(chan *memberlist.Packet, packetBuffer),
 		streams:    make(chan net.Conn),
 	}
-	p.roster.markAllLost()
+	p.roster.markAllLost() // the new memberlist knows no members, so keepJoined has to find them again
 	if own.isPublic {
 		p.cfg.Memory.publicAddr = own.advertised
 	}

@@ -35,8 +35,8 @@ const (
 	leaveGrace = 3 * time.Second
 )
 
-// roster is the member list. A member is live or lost, as memberlist reports. Independently of that, it is active if it
-// has sent us a packet within activeWindow.
+// roster is the member list. A member is live, or lost once memberlist reports that it has died or left. Independently
+// of that, it is active if it has sent us a packet within activeWindow.
 //
 // memberlist believes any member that declares another one dead, so one hostile cluster could partition all others. A
 // lost member that still sends packets is therefore revived: it counts as alive.
@@ -47,7 +47,7 @@ type roster struct {
 	mu       sync.Mutex // guards the fields below, whose keys are member names
 	live     map[string]netip.AddrPort
 	lost     map[string]lostMember
-	others   map[string][]netip.AddrPort // the further addresses of live and lost members; see address.go
+	others   map[string][]netip.AddrPort // addresses beside the advertised one, of live and lost members
 	lastSeen map[string]time.Time        // when a member sent a packet; the Transport has checked its name
 
 	hasUnsavedChanges bool // since the last call of peersToSave

@@ -82,7 +82,8 @@ func (s *stream) receive() ([]byte, error) {
 		return nil, err // a broken connection is not a refusal
 	}
 
-	if err := checkStream(msg, s.direction == outbound); err != nil {
+	isReply := s.direction == outbound
+	if err := checkStream(msg, isReply); err != nil {
 		return nil, s.refuse(err)
 	}
 	return msg, nil
