@@ -12,6 +12,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
+// A version enters the store in one of three ways: Accept takes an announcement, Receive and Adopt take a whole part,
+// and Publish takes what the local leader has signed.
+
 // Outcome is the result of processing an announcement.
 type Outcome int
 
@@ -26,7 +29,8 @@ const (
 // String is the outcome as a metric label.
 func (o Outcome) String() string { return [...]string{"old", "heartbeat", "applied", "gap"}[o] }
 
-// Accept processes an announcement from any source. The head is returned for outcomes other than Old.
+// Accept processes an announcement that a watcher got from a peer, or an agent from its watcher. After a Gap, the
+// caller pulls the part. The head is returned for outcomes other than Old.
 func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	unverified, err := s.parseHead(a.GetHead())
 	if err != nil || s.isDuplicate(unverified) {
@@ -50,7 +54,8 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 		return nil, Old, err
 	}
 
-	// All announcements arrive on one goroutine. Applying a large part must not delay the updates of other clusters.
+	// All announcements arrive on one goroutine. Applying a large part must not delay the updates of other clusters,
+	// so the update of a busy cluster is left to a pull.
 	if !c.mu.TryLock() {
 		return h, Gap, nil
 	}
@@ -59,7 +64,7 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	current := c.state.Load()
 	undoesRetirement := isDenied && s.checkConflict(current, h) == nil && h.NewerThan(current.head)
 	if undoesRetirement {
-		s.drop(c, h.Cluster)
+		s.drop(c, h.Cluster) // removes the retirement; isNewer then refuses the denied head
 	}
 	if newer, err := s.isNewer(current, h); !newer {
 		return nil, Old, err
@@ -87,7 +92,7 @@ func (s *Store) nextPart(current *state, h *part.Head, d *wire.Delta) (*part.Par
 		return part.Empty, nil
 	case h.Describes(current.part): // usually a restarted leader that has only taken a new epoch
 		return current.part, nil
-	case d == nil || time.Now().Before(current.throttledUntil):
+	case d == nil || time.Now().Before(current.throttledUntil): // a cluster over its quota is throttled
 		return nil, nil
 	}
 
@@ -147,7 +152,8 @@ func (s *Store) isNewer(current *state, h *part.Head) (bool, error) {
 }
 
 // Receive reads a part in chunks until io.EOF, and verifies each bucket as it completes. It returns the part for Adopt
-// or, if the stream is interrupted, the partial result with the error.
+// or, if the stream is interrupted, the partial result with the error. A bucket is a group of records with a hash of
+// its own. base supplies the buckets that need not be sent.
 func (s *Store) Receive(base *part.Part, next func() (*wire.PullResponse, error)) (*part.Head, *part.Part, error) {
 	// The first chunk has the head.
 	chunk, err := next()

@@ -78,7 +78,7 @@ type Commit struct {
 func (c Commit) Announcement(maxDelta int) *wire.Announcement {
 	a := &wire.Announcement{Head: c.Head.Signed}
 	if c.Was != nil && bytes.Equal(c.Was.Signed.KeyId, c.Head.Signed.KeyId) {
-		a.Head = c.Head.Bare()
+		a.Head = c.Head.Bare() // without the chain
 	}
 
 	// If the part's growth alone exceeds the limit, the comparison can be skipped.

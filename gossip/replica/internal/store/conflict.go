@@ -11,7 +11,8 @@ import (
 )
 
 // A name belongs to one cluster at a time, which its uid identifies. Another cluster may take the name after a
-// retirement (`isthmus retire`). twin.go has the rules for clusters that also share their uid.
+// retirement (`isthmus retire`). Twins are clusters that share both name and uid, and differ only in their instance.
+// A head's tenure is the epoch since which its instance has had the name (twin.go).
 
 // RetireStep is how far a retirement is above the last epoch. Epochs follow the Unix time in milliseconds, so watchers
 // that missed the retirement stay below it for 34 years. part.MaxEpoch allows four million retirements.
@@ -76,7 +77,7 @@ func (s *Store) countActive() (n int) {
 // ConflictError refuses a verified head because another cluster has the same name. It wraps ErrCloned.
 type ConflictError struct {
 	Head   *part.Head
-	IsTwin bool
+	IsTwin bool // the other cluster has the same uid too
 	text   string
 }
 

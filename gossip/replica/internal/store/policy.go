@@ -10,6 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/memlimit"
 )
 
+// This file decides which records of a remote part enter the table: those that the import rules (`import` in
+// watcher.yaml) accept, as far as they fit into the cluster's share of Limits.Memory, the table's memory.
+
 const (
 	// largestShare limits a cluster to 1/4 of the table's memory, so that it cannot push out the others.
 	largestShare = 4
@@ -72,7 +75,8 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ta
 		return part.Everything(cluster, p), p.Memory
 	}
 
-	// The cluster's whole reservation counts as available, on the assumption that it saves as much as before. Otherwise
+	// memoryUsed counts each cluster's reservation, minus what deduplication and compression have saved. This
+	// cluster's whole reservation counts as available, on the assumption that it saves as much as before. Otherwise
 	// other clusters could take the memory that its next change needs.
 	available := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).reservedBytes
 	share := max(min(available, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
@@ -81,8 +85,9 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ta
 }
 
 // Budget returns how much the local cluster may publish. The memory of its receivers is unknown, so it assumes the
-// chart's proportions: an agent or a name server has half of a watcher's memory, which equals Limits.Memory.
+// chart's proportions: an agent or a name server has half as much as a watcher.
 func (s *Store) Budget() budget.Budget {
+	// Limits.Memory, the table's share, is half of this watcher's memory, and so stands for all of a receiver's.
 	receiver := part.LimitsFor(s.Limits.Memory)
 	return budget.New(receiver, receiver.Memory/largestShare)
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
+// A quota limits how much of a remote cluster's part enters the table. It comes from the import rules or from the
+// available memory. This file explains to users which services a quota leaves out.
+
 // OverQuota returns a finding for each cluster whose quota keeps the service out of the table. If service is "", it
 // returns one for each cluster that exceeds a quota.
 func (s *Store) OverQuota(service discovery.Key) (all []finding.Finding) {

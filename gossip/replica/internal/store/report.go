@@ -8,6 +8,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
+// This file classifies why received data is not in the table, for metrics and logs: it is invalid, conflicting or too
+// large, or it is an omission, a valid record that the import rules leave out.
+
 // Errors about received data. Each has a metric label.
 var (
 	errForeign      = errors.New("head belongs to another clusterset")
@@ -73,7 +76,8 @@ func IsRefusal(err error) bool { return Reason(err) != otherReason }
 // reportOmission reports a record that is not in the table. It names the record only if its owner can fix the cause:
 // a quota leaves out too many records to name them.
 func (s *Store) reportOmission(cluster, key string, why error) {
-	if !isOmission(why) || errors.Is(why, part.ErrOwner) {
+	ownerCanFix := !isOmission(why) || errors.Is(why, part.ErrOwner)
+	if ownerCanFix {
 		why = fmt.Errorf("%s: %w", Truncate(key), why)
 	}
 	s.Refused(cluster, why)

@@ -6,6 +6,7 @@
 // A cluster's part is the set of records that it publishes. The part's head is signed, and has its version (epoch and
 // sequence number), a heartbeat counter and the root hash of the records. An announcement carries a head, and may carry
 // a delta: the records that have changed. A retirement is a head without records that gives up the cluster's name.
+// Each new leader of a cluster takes a higher epoch. A pull fetches a part from a peer when no delta applies.
 //
 // Start at [Store.Accept] in accept.go. It refuses contradictory heads (conflict.go), makes the new version current
 // (commit.go), and writes the records that the rules accept (policy.go) to the table (table.go). sweep.go drops
@@ -44,7 +45,7 @@ type Config struct {
 	Refused func(cluster string, err error)
 	// Joined is called with a cluster's new names that other clusters already export. It may be nil.
 	Joined func(cluster string, names []string)
-	// Committed is called for each new version. It may be nil.
+	// Committed is called for each new version. A watcher streams it to its agents (Replica.onCommit). It may be nil.
 	Committed func(Commit)
 }
 
@@ -62,7 +63,7 @@ type Store struct {
 
 // New creates an empty store.
 func New(c Config) *Store {
-	c.Table.Prefer(c.Identity.ID().Cluster)
+	c.Table.Prefer(c.Identity.ID().Cluster) // a local service wins if several claim an alias
 	if c.Limits == (part.Limits{}) {
 		c.Limits = DefaultLimits()
 	}
@@ -115,7 +116,7 @@ func (s *Store) Retirements() (out []*part.Head) {
 	return out
 }
 
-// LastHead returns a cluster's head, also if the cluster is forgotten.
+// LastHead returns a cluster's head, also if the cluster is forgotten: dropped after being unreachable for too long.
 func (s *Store) LastHead(cluster string) (h *part.Head, forgotten bool) {
 	current := s.stateOf(cluster)
 	return cmp.Or(current.head, current.forgotten), current.head == nil

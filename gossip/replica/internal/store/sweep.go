@@ -27,7 +27,7 @@ const (
 	caRemovalGrace = 10 * time.Minute
 )
 
-// Sweeper drops clusters that are permanently gone. It is not safe for concurrent use.
+// Sweeper drops clusters that are permanently gone. Each watcher and agent runs one. It is not safe for concurrent use.
 type Sweeper struct {
 	Store     *Store
 	Forget    func() time.Duration      // how long a cluster may be unreachable
@@ -43,7 +43,7 @@ type Sweeper struct {
 // Dropped is a cluster that is gone.
 type Dropped struct {
 	Cluster string
-	Reason  string // silent, root or revoked, as in the metrics
+	Reason  string // the metric label: silent (unreachable), root (its CA was removed) or revoked
 }
 
 // Run sweeps every minute, and immediately after a revocation, until ctx ends. It calls swept with each result.
@@ -120,7 +120,7 @@ func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone [
 	}
 
 	wasPartitioned := w.Partitioned
-	_, w.Partitioned = locality.Judge(ages)
+	_, w.Partitioned = locality.Judge(ages) // whether most remote clusters became unreachable together
 	isOnlyRemoteDead := len(ages) == 1 && len(gone) == 1 && seesLocalLeader && !w.GatewayUp(gone[0])
 	if isOnlyRemoteDead {
 		w.Partitioned = false
@@ -174,7 +174,7 @@ func (w *Sweeper) dropRevoked() (gone []Dropped) {
 
 		c.mu.Lock()
 		current := c.state.Load()
-		if w.isRevoked(current.forgotten) {
+		if w.isRevoked(current.forgotten) { // a thief's head must not keep the real cluster's heads out
 			c.updateState(func(next *state) { next.forgotten = nil })
 		}
 		if w.isRevoked(current.head) {

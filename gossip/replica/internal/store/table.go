@@ -7,6 +7,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 )
 
+// The store keeps whole parts, encoded. The table, which DNS queries read, gets only a selection of each: the records
+// that the import rules accept and that fit into memory. This file writes the difference between two selections.
+
 // applyBatchSize is how many services are applied to the table at once. A batch delays other clusters' updates by some
 // milliseconds; 100,000 services would take half a second.
 const applyBatchSize = 1000
@@ -14,7 +17,7 @@ const applyBatchSize = 1000
 // applyToTable updates the table with the records of a locked cluster's part that the import rules accept.
 func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	if s.KeepLocal && s.isLocal(h.Cluster) && h.Items == 0 {
-		return
+		return // a retirement has emptied the part, but local clients may still need its records
 	}
 	if h.Retired {
 		s.removeFromTable(c, h.Cluster)
@@ -30,7 +33,7 @@ func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	s.memoryMu.Unlock()
 
 	update := selection.Since(previous.selection, func(key string, why error) { s.reportOmission(h.Cluster, key, why) })
-	s.fillMembers(h.Cluster, update.Services)
+	s.fillMembers(h.Cluster, update.Services) // completes the endpoints of large local headless services
 	if selection.LeftOut > 0 {
 		s.Log.Debug("services are left out",
 			"cluster", h.Cluster, "services", selection.LeftOut, "bytes", to.Bytes, "memory", to.Memory)

@@ -13,6 +13,8 @@ import (
 // Twins are clusters with the same name and the same declared uid, such as two that were built from one Git repository.
 // Their heads differ in the instance: the uid that a cluster would have if it declared none. Epochs still order all
 // their versions, and tenures decide which twin may publish.
+//
+// Epochs follow the clock, but a retirement adds RetireStep, so the distance between two epochs reveals one.
 
 // Tenure is an instance's claim to its cluster's name.
 type Tenure struct {
