@@ -7,6 +7,10 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
 )
 
+// This file computes the next version for publish. The desired records are those that the source has now, and a key is
+// pending if its record may differ from the published one. Two things override the source: a guard holds records,
+// which keeps them published during a mass deletion, and the plan omits those that exceed the size budget.
+
 // difference is how the next version differs from the published one.
 type difference struct {
 	changed []part.Item
@@ -15,7 +19,7 @@ type difference struct {
 	// These fields decide whether the budget needs a new plan: see fitsLocked.
 	usage       budget.Usage // the size of the whole next version
 	addsRecord  bool         // one of the changed records is new
-	omitsRouted bool         // an omitted Service has become routed since the plan was made
+	omitsRouted bool         // an omitted Service now needs its record, because its local clients use the tunnel
 }
 
 // takePending clears the pending keys, and returns how their records differ from the published part. It leaves out

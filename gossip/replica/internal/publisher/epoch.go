@@ -13,7 +13,7 @@ import (
 // An epoch numbers a leader's term. Versions are ordered by epoch first, so a new leader's versions supersede whatever
 // an earlier leader still sends.
 
-// Epochs stores the highest epoch that this cluster ever published under.
+// Epochs stores the highest epoch that this cluster ever published under. The watcher's source implements it.
 type Epochs interface {
 	// NextEpoch returns max(stored, atLeast) + 1 after it has stored it, by compare-and-swap where several processes
 	// may ask.
@@ -51,6 +51,8 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 		return 0, errExpired // a new epoch would depose the rightful leader
 	}
 
+	// The epoch must also exceed that of a twin, a cluster with our name and uid, and the one in which we took the
+	// name.
 	highest := max(p.config.Name.twinEpoch(), p.config.Name.Tenure().Since)
 	if h := p.config.Store.Head(p.cluster); h != nil {
 		highest = max(highest, h.Epoch)

@@ -97,7 +97,8 @@ func (p *Publisher) resetGuards() {
 // suspect, so even the loss of a single host is held. The reverse does not apply, because one Ingress may have most of
 // a cluster's hosts.
 func (p *Publisher) updateGuardsLocked(current *part.Part, keys map[string]bool) {
-	p.updateGuardLocked(&p.serviceGuard, current, keys, false)
+	const holdsAnyServiceLoss = false
+	p.updateGuardLocked(&p.serviceGuard, current, keys, holdsAnyServiceLoss)
 	p.updateGuardLocked(&p.hostGuard, current, keys, p.serviceGuard.isHolding())
 	p.config.Held.Set(float64(p.serviceGuard.held + p.hostGuard.held))
 }

@@ -36,7 +36,7 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 	}
 
 	// The Pods are withdrawn, because other Pods may get their addresses. An external service lists machines in that
-	// field, with the targets of translated ports, and they stay.
+	// field, and they stay: if a ServiceEntry maps port 80 to 8080, the tunnel finds the target port only there.
 	held.Subsets = nil
 	if discovery.Kind(published.Kind) != discovery.KindExternal {
 		held.Pods = nil
@@ -76,7 +76,7 @@ func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 
 // closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
-// it. It uses only fields that released tunnels obey. A tunnel connects to the first cluster IP, or to the member that
+// it. It uses only fields that older tunnels obey. A tunnel connects to the first cluster IP, or to the endpoint that
 // a client names. DNS ignores the cluster IPs of external and headless services, and answers with their endpoints.
 func closeTunnel(s *wire.Service) {
 	if discovery.Kind(s.Kind) == discovery.KindClusterIP {

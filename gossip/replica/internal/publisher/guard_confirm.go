@@ -107,8 +107,8 @@ func (p *Publisher) confirm(ctx context.Context, lost loss) error {
 	return nil
 }
 
-// release ends a hold. It removes the confirmed records from the baseline, so that they no longer count as lost. The
-// next version judges any records that were lost during the confirmation.
+// release ends a hold. It removes the confirmed records from the baseline, the part against which the guard counts
+// losses. The next version judges any records that were lost during the confirmation.
 func (p *Publisher) release(g *guard, confirmed []string) {
 	_, current := p.config.Store.Get(p.cluster)
 	p.config.Store.Log.Info(g.kind.msgConfirmed, "removed", len(confirmed))

@@ -52,9 +52,9 @@ func (p *Publisher) sendHeartbeat() error {
 	if err != nil {
 		return err
 	}
-	if err := p.config.Store.Publish(h, nil, nil); err != nil {
+	if err := p.config.Store.Publish(h, nil, nil); err != nil { // without parts, only the head changes
 		return err
 	}
-	p.announce(&wire.Announcement{Head: h.Bare()})
+	p.announce(&wire.Announcement{Head: h.Bare()}) // without the certificate chain
 	return nil
 }

@@ -44,9 +44,10 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 		p.problem.Store(&err)
 		log.Error("nothing is published", "error", err)
 
-		// Pause before the next term. If another watcher is the rightful leader, ctx ends during the pause, or Holds
-		// returns false after it. A handover of the cluster's name ends the pause early, because clients wait for it.
-		var handedOver <-chan struct{}
+		// Pause before the next term. If another watcher is the rightful leader, ctx ends during the pause, or the
+		// next term fails with errExpired. If the cluster's name was taken or retired, a handover of the name ends the
+		// pause early, because clients wait for it.
+		var handedOver <-chan struct{} // nil never fires
 		if errors.Is(err, store.ErrCloned) || errors.Is(err, store.ErrRetired) {
 			handedOver = nameChanged
 		}
@@ -83,6 +84,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 		p.onTermStart()
 	}
 
+	// While the term lasts, have the source confirm the mass deletions that the guards delay.
 	confirmCtx, stop := context.WithCancel(ctx)
 	var confirming sync.WaitGroup
 	confirming.Go(func() { p.confirmHeld(confirmCtx, &p.serviceGuard) })
@@ -111,7 +113,7 @@ func (p *Publisher) publishChanges(ctx context.Context, epochs Epochs, epoch uin
 		// Subscribe before the check, so that no change is missed.
 		nameChanged := p.config.Name.Changed()
 		if _, err := p.headOfEpoch(epoch); err != nil {
-			return err
+			return err // another leader or cluster has taken over, or this cluster was retired
 		}
 
 		select {

@@ -21,7 +21,7 @@ import (
 type Name struct {
 	Store   *store.Store
 	File    string // the watcher's configuration, for errors that say how to retire a cluster
-	UIDLost string // the remedy if remote clusters know the local one under a uid that was lost
+	UIDLost string // the remedy if remote clusters know the local one under a lost uid; "" on Kubernetes
 
 	// Signal fires when the local part, its uid or a twin changes, and when the watcher's startup progresses.
 	discovery.Signal
@@ -29,7 +29,7 @@ type Name struct {
 	mu     sync.Mutex
 	clone  rival        // a cluster with another uid
 	twin   rival        // a cluster with the same uid
-	tenure store.Tenure // see Tenure
+	tenure store.Tenure // since which epoch the local cluster has had the name
 }
 
 // rival is another cluster that publishes under the local cluster's name. The zero value is none.
@@ -131,7 +131,8 @@ func (n *Name) Retired() error {
 // checkFree returns why no term may begin, or nil.
 func (n *Name) checkFree() error {
 	if n.Holds() {
-		// Peers refuse our heads if a clone has the name, but older watchers would accept them instead of a twin's.
+		// We have published before. Continuing is harmless if a clone has the name, because peers refuse our heads.
+		// If a twin has it, watchers of older releases would accept our heads instead of the twin's.
 		return n.takenByTwin()
 	}
 	return cmp.Or(n.Taken(), n.Retired())

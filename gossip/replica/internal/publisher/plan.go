@@ -14,6 +14,9 @@ import (
 // Remote clusters refuse all updates of a part that is too large for them, so the publisher keeps its part within a
 // budget. Package budget chooses the records to omit, and its result is a plan. This file decides when to make a new
 // plan, and omit.go reports it.
+//
+// Vital records take precedence over all others. They include those of routed Services, whose local clients go through
+// the tunnel and so depend on the record. A plan IsExceeded if the vital records alone are too large.
 
 const (
 	// planInterval is how soon omitted records get space that has become free. A plan sorts all records, so the leader
@@ -45,6 +48,8 @@ func (p *Publisher) fitsLocked(next difference) bool {
 	if p.plan.IsExceeded {
 		b = b.Lifted() // remote clusters refuse the part anyway, so only the local limits apply
 	}
+
+	// New records must fit a lower limit (Admits) than published ones (Keeps), which leaves those space to grow.
 	addsTooMuch := next.addsRecord && !b.Admits(next.usage)
 	return b.Keeps(next.usage) && !addsTooMuch && !next.omitsRouted
 }
@@ -89,7 +94,7 @@ func (p *Publisher) replanLocked(current *part.Part, keys map[string]bool) {
 	wake.Notify(p.planChanged)
 }
 
-// makePlanLocked applies the budget to the source's records, and to those that a guard holds.
+// makePlanLocked applies the budget to the source's records, and to those that a guard keeps published.
 func (p *Publisher) makePlanLocked(current *part.Part) plan {
 	all := make([]budget.Record, 0, len(p.desired))
 	add := func(key string, oldValue []byte, published bool) {
@@ -109,14 +114,15 @@ func (p *Publisher) makePlanLocked(current *part.Part) plan {
 		})
 	}
 
+	const isPublished, isUnpublished = true, false
 	published := make(map[string]bool, current.Items)
 	for it := range current.All() {
 		published[it.Key] = true
-		add(it.Key, it.Value, true)
+		add(it.Key, it.Value, isPublished)
 	}
 	for key := range p.desired {
 		if !published[key] {
-			add(key, nil, false)
+			add(key, nil, isUnpublished)
 		}
 	}
 

@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// CheckHostBudget is a dry run of the budget. It returns the findings that a new publisher with these limits would
-// report about the records, or nil if all hosts fit.
+// CheckHostBudget is a dry run of the budget, for `isthmus check`. It returns the findings that a new publisher with
+// these limits would report about the records, or nil if all published host names fit.
 func CheckHostBudget(services []*discovery.Service, hosts []*discovery.Host, limits part.Limits) []finding.Finding {
 	stub := &store.Store{Config: store.Config{Limits: limits, Log: slog.New(slog.DiscardHandler)}}
 	p := &Publisher{

@@ -1,7 +1,8 @@
 // Package publisher creates the versions of the local cluster's part.
 //
 // It turns a source's updates into signed heads and deltas while this watcher is the leader. It knows neither where
-// services come from nor the other watchers. Package store defines part, head, epoch and delta.
+// services come from nor the other watchers. A part is the set of records that a cluster publishes. Its signed head has
+// the version: the leader's epoch and a sequence number. A delta has the records that a version changes.
 //
 // Read the plain case first:
 //
@@ -35,13 +36,15 @@ type Config struct {
 	Name      *Name
 	Published prometheus.Counter // counts the published versions
 	Held      prometheus.Gauge   // records that stay until the source confirms that they are gone
-	// Announce sends an update to the other watchers.
+	// Announce sends an update to the other watchers. It is Exchange.Push, and the update arrives in their
+	// Exchange.HandleMessage. Exchange.Announce is not on this path: it is only the RPC for retire and revoke.
 	Announce func(*wire.Announcement)
-	// Members receives the endpoints that do not fit into records.
+	// Members streams to the local agents the endpoints of headless services that do not fit into records.
 	Members func(*discovery.Update)
 	// Omitted receives the findings about the budget when they change.
 	Omitted func([]finding.Finding)
-	// WaitCopied waits until the local cluster's part has been copied from peers, or ctx ends.
+	// WaitCopied waits until the local cluster's part has been copied from peers, or ctx ends. It is
+	// Replica.WaitToPublish.
 	WaitCopied func(ctx context.Context)
 }
 

@@ -9,7 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 )
 
-// Twins are clusters that declare the same name and uid. Each has a tenure, its claim to the name (see store.Tenure).
+// Twins are clusters that declare the same name and uid. Each is an instance with a tenure, its claim to the name: the
+// epoch in which it took the name. The older claim is the better one, unless a retirement has ended it.
+//
 // The twin with the better claim publishes, and keeps its epoch above the other's. The other one takes over only while
 // the first sends no heartbeats.
 

@@ -10,6 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
+// Every watcher keeps the desired records, those that its source has now, so that it can take over as the leader. A
+// changed record is pending until the leader publishes it (lead.go), which it does sooner if the change is urgent.
+
 // record is an encoded record, with the properties that decide whether and how soon it is published.
 type record struct {
 	value     []byte
@@ -25,8 +28,8 @@ func (p *Publisher) Update(u discovery.Update) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	// An update with only sightings (hosts.go) can precede the source's first one. It must leave the members of
-	// headless services unknown, or agents would drop theirs.
+	// An update with only sightings, the health checks of published hosts, can precede the source's first one. It must
+	// leave the members of headless services unknown, or agents would drop theirs.
 	concernsMembers := u.Whole || len(u.Services)+len(u.Removed)+len(u.Members) > 0
 	if concernsMembers {
 		p.config.Members(&u)

@@ -76,7 +76,7 @@ func (p *Publisher) signHead(h *wire.Head, next *part.Part) (*part.Head, error) 
 // announce sends an announcement to the other watchers, which postpones the next heartbeat.
 func (p *Publisher) announce(a *wire.Announcement) {
 	p.lastAnnounced.Store(new(time.Now()))
-	p.config.Announce(a)
+	p.config.Announce(a) // Exchange.Push
 }
 
 // warnOverQuota logs when the part begins to exceed the default import quota. The actual quotas of remote clusters are
