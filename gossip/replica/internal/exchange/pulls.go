@@ -304,7 +304,8 @@ func notFound(cluster string) error {
 	return status.Errorf(codes.NotFound, "cluster %q is not known here", store.Truncate(cluster))
 }
 
-// Announce implements the RPC.
+// Announce implements the RPC, which serves only to retire a cluster and to revoke certificates. A publisher's
+// announcements leave through Push, and arrive in HandleMessage.
 func (x *Exchange) Announce(ctx context.Context, req *wire.AnnounceRequest) (*wire.AnnounceResponse, error) {
 	leave, err := x.acquireSlot(ctx, mayAnnounce)
 	if err != nil {

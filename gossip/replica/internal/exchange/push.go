@@ -55,7 +55,8 @@ func marshal(m *wire.Message) []byte {
 	return msg
 }
 
-// Push sends a local update to the other watchers.
+// Push sends a local update to the other watchers, where it arrives in HandleMessage. The publisher calls it as its
+// Config.Announce.
 func (x *Exchange) Push(a *wire.Announcement) {
 	if w, err := part.ReadHead(a.Head); err == nil && a.Delta != nil { // a version, and no heartbeat
 		if proto.Size(a) > maxMessage { // encode would find out for each route
