@@ -119,26 +119,54 @@ func New(c Config) (*Replica, error) {
 	}
 	c.Forget = cmp.Or(c.Forget, DefaultForget)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+
 	r := &Replica{
-		config: c, cluster: c.Identity.ID().Cluster, log: c.Logger, dedupLog: lognews.Logger(c.Logger), metrics: newMetrics(c.Registerer, c.Table),
-		joined: xsync.NewMapOf[discovery.Key, string](),
+		config:   c,
+		cluster:  c.Identity.ID().Cluster,
+		log:      c.Logger,
+		dedupLog: lognews.Logger(c.Logger),
+		metrics:  newMetrics(c.Registerer, c.Table),
+		joined:   xsync.NewMapOf[discovery.Key, string](),
 	}
 	r.access.seen = map[string]time.Time{}
+
 	r.store = store.New(store.Config{
-		Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: r.log, Refused: r.recordRefusal, Joined: r.recordJoinedNames, Committed: r.onCommit,
+		Identity:  c.Identity,
+		Limits:    c.Limits,
+		Table:     c.Table,
+		Log:       r.log,
+		Refused:   r.recordRefusal,
+		Joined:    r.recordJoinedNames,
+		Committed: r.onCommit,
 		KeepLocal: c.IsNeeded != nil,
 	})
 	r.store.SetImport(&c.Import)
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
+
 	r.exchange = exchange.New(exchange.Config{
-		Store: r.store, Dial: c.peerDialer(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
-		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem, Ready: r.Ready,
-		Holder: r.name.Holder,
+		Store:         r.store,
+		Dial:          c.peerDialer(),
+		Registerer:    c.Registerer,
+		Refused:       r.recordPeerRefusal,
+		Passed:        c.Passed,
+		Member:        c.Member,
+		Relay:         c.Relay,
+		Via:           c.Via,
+		DialRelay:     c.DialRelay,
+		TunnelProblem: c.TunnelProblem,
+		Ready:         r.Ready,
+		Holder:        r.name.Holder,
 	})
+
 	r.stream = stream.New(stream.Config{
-		Store: r.store, Viewer: c.Viewer, Forget: c.Forget, Registerer: c.Registerer,
-		WaitReady: func(ctx context.Context) bool { return r.waitUntil(ctx, r.Ready) }, Complete: func() bool { return r.startup.hasReached(phaseComplete) },
+		Store:      r.store,
+		Viewer:     c.Viewer,
+		Forget:     c.Forget,
+		Registerer: c.Registerer,
+		WaitReady:  func(ctx context.Context) bool { return r.waitUntil(ctx, r.Ready) },
+		Complete:   func() bool { return r.startup.hasReached(phaseComplete) },
 	})
+
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(delayCollector{r.store})
 	}
@@ -191,8 +219,8 @@ func (r *Replica) Serve(ctx context.Context, l net.Listener) error {
 
 // onCommit is called for each new version of a cluster.
 func (r *Replica) onCommit(c store.Commit) {
-	r.stream.Committed(c)
-	r.exchange.Committed(c)
+	r.stream.Committed(c)   // to the local agents and tunnels
+	r.exchange.Committed(c) // only to private clusters attached to this relay; Exchange.Push serves the gossip pool
 	if c.Head.Cluster == r.cluster {
 		r.name.Notify()
 	}
