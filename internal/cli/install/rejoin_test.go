@@ -43,7 +43,7 @@ func TestOnlyTheRetiredClusterRejoins(t *testing.T) {
 
 // TestTwinIsAnotherCluster: connect must not take a cluster with the same declared uid for the one that it installs.
 func TestTwinIsAnotherCluster(t *testing.T) {
-	c := &cluster{uid: "green", values: map[string]any{"uid": "from-git"}}
+	c := &cluster{uid: "green", stored: stored{values: map[string]any{"uid": "from-git"}}}
 	require.True(t, c.isInstance("from-git", "green"))
 	require.True(t, c.isInstance("from-git", ""), "an older release")
 	require.False(t, c.isInstance("from-git", "blue"))
