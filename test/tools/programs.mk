@@ -137,7 +137,7 @@ recipes:
 # dig for manual queries, dnsperf and h2load for benchmarks, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
 # the web UI, and a proxy and a packet capture for private clusters, and resolvers, an ingress, a zone checker and a CA for
-# published hosts. Installing them must not start any service.
+# published hosts, and skopeo for the upload of a release.
 tools:
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \
@@ -162,8 +162,9 @@ tools:
 	command -v squid >/dev/null || missing="$$missing squid"; \
 	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
 	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
+	command -v skopeo >/dev/null || missing="$$missing skopeo"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	{ command -v chromium-headless-shell || command -v google-chrome; } >/dev/null || missing="$$missing chromium-headless-shell"; \
 	if [ -n "$$missing" ]; then \
-	  if command -v apt-get >/dev/null; then apt-get update -qq && RUNLEVEL=1 apt-get install -y -qq --no-install-recommends $$missing; \
+	  if command -v apt-get >/dev/null; then test/tools/apt-install $$missing; \
 	  else echo "make: install the equivalents of these Debian packages:$$missing" >&2; exit 2; fi; fi

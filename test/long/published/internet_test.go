@@ -3,6 +3,7 @@
 package published
 
 import (
+	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -150,8 +151,8 @@ func (in *internet) startDNS() {
 	in.awaitAnswer(rootIP, "a.root", rootIP)
 	in.awaitAnswer(parentIP, "ns.example.com", parentIP)
 
-	in.program("unbound", need.Program(in.t, "unbound"), "-d", "-c", in.write("unbound.conf", unboundConf, in.dir, in.unbound)).Start()
-	named := []string{need.Program(in.t, "named"), "-g", "-n", "1", "-c", in.write("named.conf", namedConf, in.dir)}
+	in.program("unbound", in.copyProgram("unbound"), "-d", "-c", in.write("unbound.conf", unboundConf, in.dir, in.unbound)).Start()
+	named := []string{in.copyProgram("named"), "-g", "-n", "1", "-c", in.write("named.conf", namedConf, in.dir)}
 	if in.west.nameServerIPv6 == "" {
 		named = append(named, "-4")
 	}
@@ -164,4 +165,13 @@ func (in *internet) startDNS() {
 func (in *internet) startKnot(name, address, origin string) {
 	conf := in.write(name+"/knot.conf", knotConf, address, filepath.Join(in.dir, name), origin)
 	in.program(name, need.Program(in.t, "knotd"), "-c", conf).Start()
+}
+
+// copyProgram returns a copy of a server's binary. The AppArmor profile of the installed path is made for the system's service, and
+// allows no configuration in a temporary directory.
+func (in *internet) copyProgram(name string) string {
+	path := filepath.Join(in.t.TempDir(), name)
+	out, err := exec.Command("cp", need.Program(in.t, name), path).CombinedOutput()
+	require.NoError(in.t, err, "%s", out)
+	return path
 }
