@@ -289,14 +289,8 @@ IMAGE ?= ghcr.io/isthmus-dns/isthmus
 release: ## make archives, image, chart, SBOM, notes and checksums of the tagged commit in dist/
 	$(GO) run ./deploy/release -image $(IMAGE)
 
-publish: TAG = $(shell git describe --tags --exact-match --match 'v*' 2>/dev/null)
 publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign, skopeo and gh, logged in
-	@test -n '$(TAG)' || { echo "make: this commit has no version: run git tag v0.1.0" >&2; exit 2; }
-	+$(MAKE) release
-	cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
-	skopeo copy --all oci-archive:dist/isthmus_$(TAG)_image.tar docker://$(IMAGE):$(TAG)
-	$(HELM) push dist/isthmus-$(TAG:v%=%).tgz oci://$(dir $(IMAGE))charts
-	gh release create $(TAG) --verify-tag $(if $(findstring -,$(TAG)),--prerelease) --notes-file dist/notes.md dist/*
+	PATH="$(abspath $(dir $(HELM))):$$PATH" $(GO) run ./deploy/release -image $(IMAGE) -publish
 
 COMMIT ?= HEAD
 

@@ -22,6 +22,9 @@ import (
 // caBundle is what "forward . tls://…" verifies servers with.
 const caBundle = "/etc/ssl/certs/ca-certificates.crt"
 
+// imageArchive is the name of the OCI archive, for release.path.
+const imageArchive = "isthmus_%s_image.tar"
+
 // archiveFile is an entry of an archive. Entries have no times or owners, so that builds are reproducible.
 type archiveFile struct {
 	name, from string
@@ -38,10 +41,22 @@ func (r *release) writeArchive(to, program string) error {
 	return errors.Join(writeTar(zip, archiveFile{"isthmus", program, 0o755}, archiveFile{"LICENSE", "LICENSE", 0o644}, archiveFile{"LICENSES", r.licenses, 0o644}), zip.Close(), out.Close())
 }
 
-// writeTar writes a tar archive.
+// writeTar writes a tar archive, with an entry for each directory. skopeo would give an unlisted one to root, which fails for other users.
 func writeTar(to io.Writer, files ...archiveFile) error {
 	w := tar.NewWriter(to)
+	listed := map[string]bool{}
 	for _, f := range files {
+		for i, char := range f.name {
+			dir := f.name[:i+1]
+			if char != '/' || listed[dir] {
+				continue
+			}
+			listed[dir] = true
+			if err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: dir, Mode: 0o755}); err != nil {
+				return err
+			}
+		}
+
 		data, err := os.ReadFile(f.from)
 		if err != nil {
 			return err
@@ -68,7 +83,7 @@ func (r *release) writeImage(programs []binary, work string) error {
 			return err
 		}
 		platform := v1.Descriptor{Platform: &v1.Platform{OS: p.os, Architecture: p.arch}}
-		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: platform})
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: plainImage{image}, Descriptor: platform})
 	}
 	dir := filepath.Join(work, "image")
 	all, err := layout.Write(dir, empty.Index)
@@ -88,12 +103,18 @@ func (r *release) writeImage(programs []binary, work string) error {
 	}); err != nil {
 		return err
 	}
-	out, err := os.Create(r.path("isthmus_%s_image.tar"))
+	out, err := os.Create(r.path(imageArchive))
 	if err != nil {
 		return err
 	}
 	return errors.Join(writeTar(out, files...), out.Close())
 }
+
+// plainImage has no artifactType in an index. Some versions of skopeo drop that field, which would change the index's digest.
+type plainImage struct{ v1.Image }
+
+// ArtifactType replaces the default, which is the media type of the configuration.
+func (plainImage) ArtifactType() (string, error) { return "", nil }
 
 // imageOf returns the image for one platform.
 func (r *release) imageOf(p binary) (v1.Image, error) {

@@ -1,4 +1,5 @@
-// Command release builds all release artifacts. The version comes from git: tag the commit first.
+// Command release builds all release artifacts, and with -publish signs and uploads them. The version is the one that Go writes into
+// the binary, from git: tag the commit first.
 //
 //	isthmus_VERSION_OS_ARCH.tar.gz   the binary
 //	isthmus_VERSION_image.tar        an OCI image for all Linux architectures
@@ -40,14 +41,20 @@ func main() {
 	log.SetPrefix("release: ")
 	image := flag.String("image", "", "where you will push the image, without a tag")
 	platforms := flag.String("platforms", "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64", "comma-separated OS/ARCH pairs to build for")
+	publish := flag.Bool("publish", false, "sign and upload the release, with cosign, skopeo, helm and gh")
 	flag.Parse()
 	if flag.NArg() > 0 || *image == "" {
 		flag.Usage()
 		os.Exit(2)
 	}
-	r := release{image: *image}
+	r := release{image: *image, needsTag: *publish}
 	if err := r.buildAll(strings.Split(*platforms, ",")); err != nil {
 		log.Fatal(err)
+	}
+	if *publish {
+		if err := r.publish(); err != nil {
+			log.Fatal(err)
+		}
 	}
 }
 
@@ -57,6 +64,7 @@ const distDir = "dist"
 // release describes the release being built.
 type release struct {
 	image    string // without a tag
+	needsTag bool   // refuse a commit without a version tag
 	version  string // such as v1.2.3
 	commit   string
 	time     time.Time // the commit's
@@ -134,8 +142,8 @@ func (r *release) build(p binary) error {
 		return err
 	}
 	r.version = info.Main.Version
-	if r.version == "(devel)" || strings.Contains(r.version, "+") {
-		return fmt.Errorf("version %s: a release needs a git repository in which all changes are committed", r.version)
+	if err := r.checkVersion(); err != nil {
+		return err
 	}
 	for _, s := range info.Settings {
 		switch s.Key {
@@ -146,6 +154,17 @@ func (r *release) build(p binary) error {
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+// checkVersion refuses a version that cannot be released.
+func (r *release) checkVersion() error {
+	switch {
+	case r.version == "(devel)" || strings.Contains(r.version, "+"):
+		return fmt.Errorf("version %s: a release needs a git repository in which all changes are committed", r.version)
+	case r.needsTag && module.IsPseudoVersion(r.version):
+		return errors.New("this commit has no version: tag it, as in git tag v0.1.0")
 	}
 	return nil
 }

@@ -227,6 +227,9 @@ func untar(t *testing.T, from io.Reader) map[string][]byte {
 			return content
 		}
 		require.NoError(t, err)
+		if header.Typeflag == tar.TypeDir {
+			continue
+		}
 		content[header.Name], err = io.ReadAll(r)
 		require.NoError(t, err)
 	}
