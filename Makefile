@@ -38,7 +38,7 @@ INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build.* integr
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | cut -d ' ' -f 2 | sort -u | paste -sd '|')
 
 .DEFAULT_GOAL := build
-.PHONY: build demo test help clean copy vet lint fmt generate screenshot race integration page smoke e2e-packages \
+.PHONY: build demo test help clean copy vet vet-macos lint fmt generate screenshot race integration page smoke e2e-packages \
   clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server soak stress nightly vuln \
   bench bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline releases released
 
@@ -247,6 +247,11 @@ fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, 
 # Fuzzes the whole server over its sockets, which is slower than fuzzing a decoder.
 fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m)
 	GO=$(GO) test/tools/fuzz $(SERVER_FUZZTIME) internal/agent
+
+# The modules in test/tools are left out, because they build servers for tests that need Linux.
+vet-macos: ## type-check the product and all tests for macOS, which compiles everything again
+	@set -ex; for module in . test/integration/ui test/long/platforms test/long/platforms/ekspolicy; do \
+	  GOOS=darwin GOARCH=arm64 $(GO) -C $$module vet -tags integration ./...; done
 
 nightly: fuzz-server soak stress published ## run the tests that are too slow for CI
 

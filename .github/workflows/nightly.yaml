@@ -43,6 +43,7 @@ jobs:
           - fuzz fuzz-server
           - stress
           - vuln
+          - vet-macos
     uses: ./.github/workflows/make.yaml
     with:
       targets: ${{ matrix.targets }}

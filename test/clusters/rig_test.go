@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/child"
 )
 
 // Environment variables that configure the tests.
@@ -66,7 +68,7 @@ func (r rig) workDir() string { return filepath.Join(string(r), "e2e") }
 func (r rig) output(args ...string) (string, error) {
 	cmd := exec.Command(r.binary(), args...)
 	cmd.Env = append(os.Environ(), "RIG_DIR="+string(r))
-	cmd.SysProcAttr = orphan() // or it went on to start what "down" has ended
+	cmd.SysProcAttr = child.DieWithParent() // or it went on to start what "down" has ended
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/child"
 )
 
 // capture is a packet capture of the traffic between clusters.
@@ -24,7 +26,9 @@ func (r rig) startCapture(t testing.TB) capture {
 	require.NoError(t, err)
 	defer file.Close()
 	cmd := exec.Command(r.binary(), "capture")
-	cmd.Env, cmd.Stdout, cmd.SysProcAttr = append(os.Environ(), "RIG_DIR="+string(r)), file, orphan()
+	cmd.Env = append(os.Environ(), "RIG_DIR="+string(r))
+	cmd.Stdout = file
+	cmd.SysProcAttr = child.DieWithParent()
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()

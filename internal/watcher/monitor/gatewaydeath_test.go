@@ -216,8 +216,9 @@ func newDoor(t *testing.T, answer func(net.Conn)) *door {
 
 func (d *door) open() {
 	addr := netip.MustParseAddrPort(d.addr)
-	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	require.NoError(d.t, err)
+	syscall.CloseOnExec(fd)
 	require.NoError(d.t, syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
 	require.NoError(d.t, syscall.Bind(fd, &syscall.SockaddrInet4{Port: int(addr.Port()), Addr: addr.Addr().As4()}))
 	require.NoError(d.t, syscall.Listen(fd, 0))

@@ -16,12 +16,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/test/lib/child"
 	"github.com/isthmus-dns/isthmus/test/lib/history"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
-
-// dieWithParent makes the kernel kill a child when this process exits. A test that panics or is killed runs no cleanup.
-var dieWithParent = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 
 // waitTimeout bounds waits for a process or a socket. It is long because test machines may be busy.
 const waitTimeout = 90 * time.Second
@@ -68,7 +66,7 @@ func (p *Process) Start() {
 	cmd := exec.Command(path, p.args...)
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.Env = p.Env
-	cmd.SysProcAttr = dieWithParent
+	cmd.SysProcAttr = child.DieWithParent()
 	require.NoError(p.t, cmd.Start(), p.Name)
 	exited := make(chan struct{})
 	p.cmd, p.exited = cmd, exited
@@ -213,7 +211,7 @@ func Run(t testing.TB, limit time.Duration, args ...string) Result {
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	cmd.Env = append(environment("test-0"), "GOGC=400") // a short command otherwise spends half its time collecting garbage
-	cmd.SysProcAttr = dieWithParent
+	cmd.SysProcAttr = child.DieWithParent()
 	err := cmd.Run()
 	require.NoError(t, ctx.Err(), "isthmus %v goes on\n%s%s", args, &stdout, &stderr)
 	var exit *exec.ExitError

@@ -5,7 +5,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"syscall"
+
+	"github.com/isthmus-dns/isthmus/test/lib/child"
 )
 
 // process is a child process of this package.
@@ -27,7 +28,7 @@ func start(binary, log string, args ...string) (*process, error) {
 	cmd.Stdout, cmd.Stderr = out, out
 	// One thread and fewer collections save a quarter of the processor time, which the tests beside it need.
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.TempDir(), "GOMAXPROCS=1", "GOGC=600"}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that is killed runs no cleanup
+	cmd.SysProcAttr = child.DieWithParent()
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start of %s: %w", args[0], err)
 	}
