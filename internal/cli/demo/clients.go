@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -71,7 +72,7 @@ func (c client) request(ctx context.Context) string {
 	if ip == nil {
 		return ""
 	}
-	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(cmp.Or(c.address, "127.0.0.1"))}}
 	conn, err := d.DialContext(ctx, "tcp", ip.String()+":8080")
 	if err != nil {
 		return ""

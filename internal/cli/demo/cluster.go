@@ -13,8 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 )
 
-// cluster is one of the clusters. Its addresses are on loopback. Linux has all addresses of
-// 127.0.0.0/8 without any configuration.
+// cluster is one of the clusters. Its addresses are on loopback.
 type cluster struct {
 	name     string
 	dns      int  // port of its agent
@@ -72,7 +71,10 @@ func (c *cluster) addresses() []string {
 
 // manifest puts the cluster's addresses into a manifest. The embedded ones are for a demo without shift.
 func (c *cluster) manifest(text string) string {
-	return strings.ReplaceAll(text, fmt.Sprintf("127.%d.", c.net-c.shift), fmt.Sprintf("127.%d.", c.net))
+	return strings.NewReplacer(
+		fmt.Sprintf("127.%d.", c.net-c.shift), fmt.Sprintf("127.%d.", c.net),
+		newClusters(0)[0].virtualIP(ledger), c.virtualIP(ledger), // in west's pods.yaml
+	).Replace(text)
 }
 
 // backend is the HTTP server of an address.
@@ -89,8 +91,7 @@ func listenBackends(clusters []*cluster) (all []*backend, err error) {
 			l, err := net.Listen("tcp", address)
 			if err != nil {
 				closeBackends(all)
-				host, _, _ := net.SplitHostPort(address)
-				return nil, fmt.Errorf("demo server: %w; stop what holds the port, or choose others with --shift (on macOS, first add the address: sudo ifconfig lo0 alias %s)", err, host)
+				return nil, fmt.Errorf("demo server: %w; stop what holds the port, or choose others with --shift", err)
 			}
 			all = append(all, &backend{c, address, l})
 		}

@@ -52,6 +52,9 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	clusters := present(dir, newClusters(o.Shift))
+	if err := checkLoopback(o.Out, clusters); err != nil {
+		return err
+	}
 	if err := prepare(dir, clusters); err != nil {
 		return err
 	}

@@ -90,6 +90,7 @@ func TestEveryAnswerHasAServer(t *testing.T) {
 		localities[c.name] = u.Cluster.Locality.String()
 		for _, s := range u.Services {
 			services[string(s.Key())] = append(services[string(s.Key())], c.name)
+			require.Contains(t, exportedNames, s.Key())
 			for _, p := range s.Ports {
 				require.Equal(t, uint16(8080), p.Port)
 			}

@@ -39,6 +39,9 @@ var duration = regexp.MustCompile(`\b\d[\d.]* ?m?s\b`)
 // firstEjection is how long a cluster stays ejected before it gets a trial request.
 const firstEjection = 10 * time.Second
 
+// portableSed edits a file with the sed of both GNU and macOS, which read a bare -i differently.
+const portableSed = "sed -i.bak "
+
 // reader follows the page in an empty directory.
 type reader struct {
 	t     *testing.T
@@ -134,7 +137,10 @@ func (r *reader) switchEast(on string) {
 // TestDemoPage runs every block of commands. It leaves out the two effects that take half a minute or more, and have no command: the
 // return of the visitors, and the shift of requests.
 func TestDemoPage(t *testing.T) {
-	r := newReader(t)
+	followPage(t, newReader(t))
+}
+
+func followPage(t *testing.T, r *reader) {
 	stop := r.start(r.next("make demo"))
 	r.next("alias") // the full binary needs none
 
@@ -146,9 +152,9 @@ func TestDemoPage(t *testing.T) {
 	r.await(r.next("curl -s --interface"))
 	wait.For(t, func(try wait.Try) { r.run(try, "grep -q tracker "+r.find("logged that attempt in `(.*?)`")) })
 
-	r.run(t, r.next("sed").Script)
+	r.run(t, r.next(portableSed).Script)
 	r.await(r.next("_why"))
-	r.run(t, r.next("sed").Script)
+	r.run(t, r.next(portableSed).Script)
 
 	r.await(r.next("failover check"))
 	r.switchEast("false")
