@@ -1,6 +1,6 @@
 module github.com/isthmus-dns/isthmus
 
-go 1.26.0
+go 1.26.8
 
 require (
 	github.com/coredns/caddy v1.1.4

@@ -25,7 +25,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: "1.26" # go.mod would select its oldest allowed patch
+          check-latest: true
           cache: false # root would own the files
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo make tools

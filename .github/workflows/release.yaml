@@ -9,7 +9,7 @@ jobs:
   test:
     uses: ./.github/workflows/make.yaml
     with:
-      targets: test prerelease
+      targets: vuln test prerelease
       timeout-minutes: 90
   publish:
     needs: test
@@ -26,7 +26,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: "1.26" # go.mod would select its oldest allowed patch
+          check-latest: true
           cache: false
       - uses: sigstore/cosign-installer@v3
       - uses: docker/login-action@v3

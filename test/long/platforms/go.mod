@@ -1,6 +1,6 @@
 module github.com/isthmus-dns/isthmus/test/long/platforms
 
-go 1.26.5
+go 1.26.8
 
 replace github.com/isthmus-dns/isthmus => ../../..
 
