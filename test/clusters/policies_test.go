@@ -237,7 +237,7 @@ func (s shop) testDefaultDeny(t *testing.T) {
 	requireRefusal("NetworkPolicy default-deny selects its Pods.*list its own namespace and those of its clients in isthmus.dev/clients")
 	s.west.kubectl(t, "-n shop annotate service front isthmus.dev/clients=west/shop,west/demo")
 	requireRefusal("through the tunnel, port 80/tcp would fail: .*NetworkPolicies")
-	probeExpired := time.After(3 * time.Second) // a tunnel reuses its result, as docs/failover.md says
+	probeExpired := time.After(3 * time.Second) // a tunnel reuses its result, as docs/failover-reference.md says
 
 	section := readSection(t, "docs/security.md", "### Client identity and NetworkPolicies")
 	s.west.apply(t, serversPolicy+regexp.MustCompile(`(?m)(^    .*\n)+`).FindString(section))
