@@ -12,7 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// TestNodesAndControlPlane follows "Node and API server failures" in docs/operation.md.
+// TestNodesAndControlPlane follows docs/outages.md.
 // The game day measures how long real node failures last.
 func TestNodesAndControlPlane(t *testing.T) {
 	o := startTwo(t)

@@ -63,7 +63,7 @@ func (r replacement) script(text string) (string, error) {
 
 // testSameName makes green a twin of west, and ends with the name in west.
 func (r replacement) testSameName(t *testing.T) {
-	steps := listedSteps(readSection(t, "docs/operation.md", "### With the same name"))
+	steps := listedSteps(readSection(t, "docs/replace-and-restore.md", "### With the same name"))
 	require.Len(t, steps, 3)
 	check, handOver, back := steps[0], steps[1], steps[2]
 
@@ -132,7 +132,7 @@ func (r replacement) switchTo(t *testing.T, context string, step pageStep, clien
 }
 
 func (r replacement) testNewName(t *testing.T) {
-	steps := listedSteps(readSection(t, "docs/operation.md", "### With a new name"))
+	steps := listedSteps(readSection(t, "docs/replace-and-restore.md", "### With a new name"))
 	require.Len(t, steps, 4)
 	add, drain, back, remove := steps[0], steps[1], steps[2], steps[3]
 

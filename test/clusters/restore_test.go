@@ -23,7 +23,7 @@ type recovery struct {
 	loads []load // the first URL of each is the control, a local Service
 }
 
-// TestBackupAndRestore follows "Back up and restore" in docs/operation.md.
+// TestBackupAndRestore follows "Back up and restore" in docs/replace-and-restore.md.
 func TestBackupAndRestore(t *testing.T) {
 	t.Setenv(oneNodeEnv, "1")
 	o, run := startReader(t)
@@ -135,7 +135,7 @@ func (r recovery) testRestoredNamespace(t *testing.T) {
 	_, err := r.west.shell("", "kubectl -n isthmus create -f -", backup)
 	require.NoError(t, err)
 	const problem = "the cluster DNS does not forward to the agents"
-	require.Contains(t, readSection(t, "docs/operation.md", "### Restore the namespace"), problem)
+	require.Contains(t, readSection(t, "docs/replace-and-restore.md", "### Restore the namespace"), problem)
 	pageStep{script: "isthmus status --context west || true", shown: problem}.await(t, r.shell)
 
 	r.followSection(t, "### Restore the namespace")
@@ -210,7 +210,7 @@ func (r recovery) awaitDrained(t *testing.T, want bool) {
 
 // followSection runs the only block of commands under a heading.
 func (r recovery) followSection(t *testing.T, heading string) {
-	steps := pageSteps(readSection(t, "docs/operation.md", heading))
+	steps := pageSteps(readSection(t, "docs/replace-and-restore.md", heading))
 	require.Len(t, steps, 1)
 	steps[0].follow(t, r.shell)
 }

@@ -116,7 +116,7 @@ func TestOneNamespaceCannotOutgrowThePart(t *testing.T) {
 	}
 }
 
-// TestLargeInstallationsFit has the sizes of docs/performance.md, and the limits and memory settings of docs/operation.md.
+// TestLargeInstallationsFit has the sizes of docs/performance.md, and the limits and memory settings of docs/operation-reference.md.
 func TestLargeInstallationsFit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
@@ -151,7 +151,7 @@ func TestReceiversHaveHalfTheWatchersMemory(t *testing.T) {
 		require.GreaterOrEqual(t, memoryIn(manifest), chartMemory/2, manifest)
 	}
 
-	manual, err := os.ReadFile("../../../../docs/operation.md")
+	manual, err := os.ReadFile("../../../../docs/operation-reference.md")
 	require.NoError(t, err)
 	raised := map[string]int{}
 	for _, found := range regexp.MustCompile(`(\w+): \{.*goMemLimit: (\d+)MiB`).FindAllStringSubmatch(string(manual), -1) {
