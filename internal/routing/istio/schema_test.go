@@ -82,7 +82,7 @@ func TestEveryFieldIsAppliedOrReported(t *testing.T) {
 	}
 	// These have no effect of their own with that value.
 	neutral := []string{"http.[].match.[].name", setting + "distribute.[].to.key", detection + "splitExternalLocalOriginErrors"}
-	page, err := os.ReadFile("../../../docs/requests.md")
+	page, err := os.ReadFile("../../../docs/routing-reference.md")
 	require.NoError(t, err)
 
 	for kind, spec := range readSchemas(t) {
