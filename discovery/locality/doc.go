@@ -2,7 +2,7 @@
 //
 // The input is a viewer (the clients' location), its routing policy, and the candidates (the clusters that export the
 // service). The output is a [Plan], which has a verdict for each candidate and picks one cluster per answer. The
-// package is pure: no I/O, goroutines, clock or random numbers. It knows neither DNS nor the table. docs/routing.md
+// package is pure: no I/O, goroutines, clock or random numbers. It knows neither DNS nor the table. docs/routing-reference.md
 // explains the rules.
 //
 // Start reading at [Decide] in decision.go. Its input:
