@@ -14,6 +14,9 @@ import (
 // This file keeps the probes in line with the wanted targets. A change only marks its group and wakes Run, which calls
 // refresh to apply it. It also clears isAllDecided, so that [Prober.Decided] does not report an outdated snapshot as
 // complete. To publish a group is to put its results into a new Snapshot.
+//
+// A group has two marks: isChanged says that its probes must be rebuilt, and pending says how soon refresh visits it
+// (urgency.go). Groups share two budgets: memory limits how many probes exist, and rates how often they are checked.
 
 // setWantedLocked replaces the targets of a group, and creates it if it is new.
 func (p *Prober) setWantedLocked(name string, list targetList) {
@@ -91,6 +94,7 @@ func (p *Prober) reconcileLocked(changed []*group, now time.Time) {
 	p.divideMemoryLocked()
 
 	// The more probes are new, the longer the window over which their first checks are spread.
+	// Each changed group counts at least once, even if it only replaces or drops targets.
 	growth := 0
 	for _, g := range changed {
 		growth += max(min(g.probesWanted, p.maxPerGroup)-len(g.probes), 1)
@@ -133,6 +137,7 @@ func (p *Prober) divideMemoryLocked() {
 
 // divideRatesLocked sets how many checks each group gets in a period, and updates the prober's totals.
 func (p *Prober) divideRatesLocked() {
+	// A group gets the checks that it can use (Demand), up to a limit that is the same for all (Share).
 	limit := p.schedule.Share()
 	p.probeCount = 0
 	p.hostCount = 0

@@ -41,6 +41,7 @@ func namesCluster(cert *x509.Certificate, cluster string) bool {
 }
 
 // mayBeSlow reports whether a failed check might pass with more time. One that cannot even connect directly would not.
+// rtt is the time to connect, so a check that fails after connecting has one too.
 func (r result) mayBeSlow() bool { return r.isRelayed || r.rtt > 0 }
 
 const (
@@ -50,8 +51,9 @@ const (
 	maxFirstVerdictTimeout = 15 * time.Second
 )
 
-// adaptTimeout adapts the timeout of a tunnel's checks to a slow path. It is twice what the last good check took, and doubles after a
-// timeout. It grows only while the tunnel is down, so that a failure is not detected later.
+// adaptTimeout sets the timeout of a tunnel's next check, after observe has recorded r. A good check sets it to twice
+// the time that it took. A check that times out doubles it, but only once the tunnel is down: doubling earlier would
+// delay that verdict. Health.Timeout remains the minimum.
 func (p *targetProbe) adaptTimeout(r result, took time.Duration, h Health) {
 	timeout := max(p.timeout, h.Timeout)
 	switch {
@@ -62,8 +64,9 @@ func (p *targetProbe) adaptTimeout(r result, took time.Duration, h Health) {
 	}
 	p.timeout = min(timeout, maxTunnelTimeout)
 
-	// A new tunnel's path may be slow, so the check that would mark it as down gets one more period. That still meets the
-	// detection deadline, which allows for a period before the first failed check.
+	// An Unknown tunnel has never passed, so streak counts its failures. Its path may only be slow, so the check that
+	// would mark it as down gets one more period. That still meets the detection deadline (see grace in health.go),
+	// which allows for a period before the first failed check.
 	isBeforeFirstVerdict := p.state.Status == Unknown && p.streak == h.Unhealthy-1
 	if isBeforeFirstVerdict && r.mayBeSlow() {
 		p.timeout = min(h.Timeout+h.longestPeriod(), maxFirstVerdictTimeout)

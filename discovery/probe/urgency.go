@@ -5,7 +5,9 @@ import (
 )
 
 // This file decides when a group's changes are published. That reads all of its probes, so changes are batched.
-// A group is "partial" if its share of the rate is too small to check all its targets in a period.
+//
+// A group "takes turns" if it has more probes than checks in a period. It is also "partial" if its share of the rate
+// is a cause of that, and not just the limit for each address. health.go defines the detection deadline.
 
 // urgency says how soon a group needs a new snapshot.
 type urgency uint8
@@ -18,7 +20,9 @@ const (
 
 // urgencyOf says how soon the change that a check has made to a probe must be published.
 func (g *group) urgencyOf(before, after *targetProbe) urgency {
-	// Targets are condemned (inferred to be down) when their neighbours are silent, so a change of silence is urgent.
+	// A snapshot may condemn a target (infer that it is down) if its neighbours are silent. So two changes are urgent
+	// even if the state is the same: a condemned target has replied (silences is 0), or IsSilent, which takes
+	// Health.Unhealthy silent checks in a row, has changed and may affect the neighbours.
 	endsInference := after.isCondemned && after.silences == 0
 	if endsInference || before.observed.IsSilent != after.observed.IsSilent {
 		return urgent
