@@ -82,8 +82,9 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 	return out
 }
 
-// countServing counts only serving endpoints as ready, if any reachable cluster has one. Otherwise all published ones
-// count: the members of a new database find each other by the service's name before any of them is ready.
+// countServing matters for publishNotReadyAddresses, with which an endpoint is ready even if it is not serving, that
+// is, if it fails its readiness probe. If any reachable cluster has a serving endpoint, only those count as ready.
+// Otherwise all published ones do: the members of a new database find each other by name before any of them serves.
 func countServing(e *discovery.Entry, candidates []locality.Candidate) {
 	isAnyServing := false
 	for i, c := range e.Candidates {

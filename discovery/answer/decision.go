@@ -143,6 +143,7 @@ func (d *Decider) Only(all *Decision, i int) (*Decision, int) {
 	if !all.withholdsAny(i) {
 		return all, i
 	}
+	// Decide again without the other clusters, so that nothing is withheld in their favour.
 	return d.Decide(&discovery.Entry{Key: all.Entry.Key, Candidates: all.Entry.Candidates[i : i+1]}), 0
 }
 

@@ -20,6 +20,8 @@ const familyReason = "no_ip_family"
 // explainFamilies adds to a cluster's explanation what its IP families change. isLeftOut says that the cluster is out
 // only because it lacks the primary family.
 func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
+	// The secondary family is withheld if it has a plan, but chooseFamilies gave it no answers. It fails over if
+	// failed checks have moved its answers, and this cluster takes over if it is in those answers.
 	secondary := !d.primaryV6
 	isWithheld := d.Plan(secondary).Empty() && !d.familyPlan(secondary).Empty()
 	failsOver := !d.tunnelDecides() && d.failsOver(secondary)

@@ -88,6 +88,7 @@ func choosePort(e *discovery.Entry, ports []serving.Query, number uint16) (servi
 				n++
 			}
 		}
+		// The bonus for per-request routing is as large as the count above can be.
 		if q.Rule != nil {
 			n += len(e.Candidates)
 		}
@@ -107,6 +108,7 @@ const (
 // that explain the difference, or two empty strings.
 func (t *traffic) correctVerdict(v *locality.Verdict, c *locality.Candidate) (reason, rule string) {
 	b, isDestination := t.backendIn(c.Cluster)
+	// DNS had the cluster selected (wasIn), unusable (wasOut), or on standby (neither).
 	wasIn := v.In
 	wasOut := v.Tier == locality.TierOut
 	v.In = b.Share > 0

@@ -16,6 +16,12 @@ import (
 // So one family, the primary, decides where clients go, and the name resolves in the secondary family only if all
 // selected clusters have it. chooseFamilies lists the exceptions, and README.md has the exact rules.
 
+// A Decision has its plans in three stages:
+//
+//  1. All: where clients should go, whatever the families.
+//  2. V4 and V6 (planFamily makes them, familyPlan reads them): where each family would send them by itself.
+//  3. answer4 and answer6 (chooseFamilies makes them, Plan reads them): what A and AAAA queries get.
+
 // The values of a parameter named v6.
 const (
 	ipv4 = false
@@ -30,7 +36,7 @@ func ofFamily[T any](v6 bool, four, six T) T {
 	return four
 }
 
-// emptyPlan is the plan of a family in which a name does not resolve.
+// emptyPlan is the plan of a family in which a name does not resolve. It has no Verdicts, so test Empty first.
 var emptyPlan = &locality.Plan{}
 
 // Plan returns the plan for clients that look up an address of one family. It is empty if the name does not resolve
@@ -102,6 +108,7 @@ func (d *Decision) planFamily(v6 bool, in *inputs) *locality.Plan {
 		excludeCandidate(&candidates[i])
 	}
 
+	// If only unselected clusters lack the family, All will do, unless some clients have no other family (Need).
 	needsOwnPlan := candidates != nil && (selectedLacksFamily || d.clients.Need(v6))
 	if !needsOwnPlan {
 		return d.All
@@ -125,6 +132,7 @@ func (d *Decision) chooseFamilies() {
 		d.primaryV6 = d.V4.Empty() || d.lostShare(ipv6) < d.lostShare(ipv4)
 	}
 
+	// The cases decide the plan of the secondary family. In the empty ones, it keeps its own.
 	primary, secondary := d.familyPlan(d.primaryV6), d.familyPlan(!d.primaryV6)
 	switch {
 	case d.clients == ipfamily.Mixed:

@@ -24,6 +24,7 @@ func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candid
 	mayHaveOneWriter := route.MayHaveOneWriter(whole)
 	canFailOver := isAnyUnheard && !mayHaveOneWriter && s.hasLiveExport(whole)
 
+	// KeepsTier stops package locality from demoting a silent cluster. IsDown counts like a failed health check.
 	for i, c := range candidates {
 		health := &candidates[i].Health
 		health.KeepsTier = health.KeepsTier || mayHaveOneWriter
@@ -45,6 +46,7 @@ func (s *state) hasLiveExport(e *discovery.Entry) bool {
 		canServe := c.Reach.OK() && e.Candidates[i].Service.Serving() > 0 && !c.IsDown() && !isPartlyDown
 
 		// An export with `check: none` stays in even if its cluster seems lost, but is no place to fail over to.
+		// Evidence is ordered by strength: anything above ByHeartbeats comes from checks.
 		verdict := s.health[c.Cluster].verdict
 		isAlive := verdict == nil || verdict.Cluster != pathhealth.Down || c.Health.Evidence > pathhealth.ByHeartbeats
 		if canServe && isAlive && !c.Spare {

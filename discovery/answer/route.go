@@ -149,7 +149,7 @@ func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) 
 	consider := func(ips []net.IP, weight uint64) {
 		for i, ip := range ips {
 			addr, _ := netip.AddrFromSlice(ip)
-			// The addresses of a gateway share its weight.
+			// The addresses of a gateway share its weight. Better takes the inverse of each one's part.
 			if draw.Better(locality.ClientHash(addr), float64(len(ips))/float64(weight)) {
 				addrs, kept = ips, i
 			}

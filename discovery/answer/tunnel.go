@@ -42,9 +42,9 @@ func (d *Decision) bypassesTunnel() bool {
 	return d.awaitsVirtual && d.lostShare(d.primaryV6) > 0 && !d.familyPlan(d.primaryV6).Empty()
 }
 
-// Behind returns the exports that the virtual IP of a key may route to, or nil. It omits the local cluster unless
-// `virtualIPs: always` or `balance: request` is set. The entry is stable while the service is unchanged, so decisions
-// about it stay cached.
+// Behind returns the exports that the virtual IP of a key may route to, or nil. For a service's own key, it omits the
+// local cluster unless includesLocal holds. The entry is stable while the service is unchanged, so decisions about it
+// stay cached.
 func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 	viewer := d.source.Viewer()
 	if viewer == nil {

@@ -35,6 +35,7 @@ func (d *Decision) NeedsVirtualIP() bool { return d.portsDiffer(d.V4) || d.ports
 func (d *Decision) setVirtual(s *state, in *inputs) {
 	d.directCluster = noCluster
 	viewer := in.viewer
+	// Explain may ask for a viewer outside the local cluster (s.viewer), where the local virtual IPs do not apply.
 	if viewer.VirtualIPs == discovery.VirtualIPsNever || viewer.Cluster != s.viewer.Cluster {
 		return
 	}
@@ -68,6 +69,7 @@ func (d *Decision) setVirtual(s *state, in *inputs) {
 }
 
 // includesLocal reports whether the virtual IP of a service also stands for the local cluster.
+// It does with `virtualIPs: always`, and with per-request routing once the virtual IP leads to the tunnel.
 func (s *state) includesLocal(e *discovery.Entry) bool {
 	if s.viewer.VirtualIPs == discovery.VirtualIPsAlways {
 		return true
@@ -94,6 +96,7 @@ func (d *Decision) planDirect(v6 bool, in *inputs) *locality.Plan {
 
 // portsDiffer reports whether clients that get gateway addresses may miss a port, because a gateway listens on a
 // different port than the service or because only some clusters have it.
+// It also holds for a route through the tunnel, so callers use it to ask whether a plan needs a virtual IP.
 func (d *Decision) portsDiffer(plan *locality.Plan) bool {
 	for i := range plan.Verdicts {
 		switch {

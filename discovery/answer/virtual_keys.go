@@ -31,6 +31,7 @@ func MemberKey(host, cluster string, service discovery.Key) discovery.Key {
 }
 
 // HostKey returns the key by which decisions about one member are made. member is the result of [MemberOf].
+// Behind the tunnel, that is the key of the member's own virtual IP. Otherwise it is the service's key.
 func HostKey(host, cluster string, member *discovery.Service) discovery.Key {
 	if member.Tunnel {
 		return MemberKey(host, cluster, member.Key())

@@ -95,6 +95,7 @@ func (d *Decision) shareBehindVirtualIP(cluster int, plan *locality.Plan, candid
 		}
 
 		addrs := float64(len(ofFamily(v6, r.V4, r.V6)))
+		// The local Service counts with its ready endpoints, not with its ClusterIP.
 		if r.Reach == locality.ByService {
 			addrs = float64(candidates[i].Ready)
 		}
