@@ -30,6 +30,7 @@ func (s *Store) commit(c *cluster, h *part.Head, to *part.Part) {
 		next.setHead(h)
 	})
 
+	// In a watcher, this is Replica.onCommit, which passes the change on to the agents: see stream.Service.Committed.
 	s.Committed(Commit{Head: h, Was: previous.head, From: previous.part, To: to})
 }
 

@@ -117,6 +117,7 @@ func (n *updateLog) batch(read uint64) (announcements [][]byte) {
 }
 
 // Committed sends a cluster's new head and delta to agents.
+// streamUpdates sends what is queued here, and each agent receives it in Subscriber.handleMessage (package agent).
 func (s *Service) Committed(c store.Commit) {
 	if s.updates.readerCount() > 0 {
 		s.updates.add(AnnouncementMessage(c.Announcement(maxChange)))
