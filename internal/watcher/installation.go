@@ -44,6 +44,7 @@ func (w *Watcher) describeServers(service discovery.Key) (s capability.Servers, 
 		s.HasSelector = len(svc.Spec.Selector) > 0 || routedsvc.IsRequested(svc)
 	}
 
+	// The prober of local endpoints groups them by service, so its "cluster" is the service's key.
 	checks = w.endpoints.Snapshot().Cluster(string(service))
 	if len(checks) > 0 {
 		s.Check = checks[0].Target.Check
