@@ -10,6 +10,10 @@ import (
 )
 
 // This file takes the due checks from the schedule, runs them and records their results. Prober.Run starts dispatch.
+//
+// The schedule knows when each probe is due, and applies the rate limits. dispatch only decides when to consult it:
+// it sleeps until nextBatch, or until a signal on rescheduled says that a check may be due sooner. Either way it
+// starts nothing before earliestBatch, so that due checks accumulate.
 
 // Checks start in batches, because waking up costs more than a check.
 // At the full rate, a check is delayed by a hundredth of its period.
@@ -64,6 +68,7 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	}
 
 	// The pause after a batch is shorter with fewer targets, unless the rate limits are holding checks back.
+	// In that case the next check is already overdue.
 	gap := min(p.health.period()/batchesPerPeriod, maxBatchGap)
 	due := p.schedule.NextDue(now.Add(maxInterval))
 	if isWithinRates := due.After(now); isWithinRates {

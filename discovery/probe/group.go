@@ -12,6 +12,16 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 )
 
+// This file keeps the probes of one group. Their number is limited by memory, and their checks by the rates:
+//
+//	probesWanted     the targets, with one for each address of a host name
+//	len(probes)      those that fit into the group's share of the memory; the rest are never checked
+//	turns.Demand()   the checks that these can use in a period, given the limit for each address
+//	checksPerPeriod  the checks that they get, given the group's share of the rate
+//
+// For example, 20 ports of one gateway address are 20 probes with a demand of 8 (checksPerAddress). With 8 checks in a
+// period, the group "takes turns". With fewer, it is also "partial".
+
 // group has the targets of one cluster or, for local endpoints, of one service. A change costs work only in its own group. The prober's
 // lock guards it.
 type group struct {
@@ -19,7 +29,7 @@ type group struct {
 	wanted    targetList // what the caller wants checked, with host names still unresolved
 	hosts     hostsByName
 	heartbeat pathhealth.Heartbeat
-	isChanged bool // the probes are outdated: see reconcileLocked
+	isChanged bool // the probes are outdated, until reconcileLocked rebuilds them
 
 	probes       []*targetProbe // in the order of Target.compare
 	probesWanted int            // how many probes there would be without a limit
@@ -27,7 +37,7 @@ type group struct {
 
 	turns           *schedule.Group[*targetProbe] // decides which probe is checked next
 	checksPerPeriod int                           // the group's share of the rate, up to what it can use
-	awaited         int                           // how many probes awaitIfEarly has marked
+	awaited         int                           // how many probes were marked as isAwaited, for isDecided
 
 	published   *groupSnapshot
 	publishedAt time.Time
@@ -138,7 +148,8 @@ func (p *targetProbe) place() schedule.Place {
 	return schedule.Place{Lane: lane{o.Path(), o.Role, o.Owner == pathhealth.Operator}, Address: o.Addr, Owner: o.Owner}
 }
 
-// awaitIfEarly is called when a check starts. It marks as many probes as fit into the first period, for isDecided.
+// awaitIfEarly is called when a check starts. It marks the first checksPerPeriod probes to start as awaited. If the
+// group takes turns, isDecided waits only for these, because checking all may take many periods.
 func (g *group) awaitIfEarly(probe *targetProbe) {
 	if g.awaited < g.checksPerPeriod && !probe.isAwaited {
 		probe.isAwaited = true
@@ -171,6 +182,7 @@ func (g *group) recordChange(before, after *targetProbe) bool {
 		h.due = time.Time{}
 	}
 
+	// Rebuild the probes if the spares (further sampled endpoints) must be added or dropped.
 	// A probe gets a new state pointer only when its state changes.
 	hasSampleChanged := after.observed.Role == pathhealth.Endpoint && after.state != before.state
 	if hasSampleChanged && g.needsSpares() != g.usesSpares {

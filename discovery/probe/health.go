@@ -6,6 +6,14 @@ import (
 	"time"
 )
 
+// This file derives the times between checks from the user's settings. They must meet the "detection deadline", by
+// which a dead gateway has left the DNS answers. With DefaultHealth:
+//
+//	detection deadline  16 s   Interval × Unhealthy + grace
+//	longestPeriod       8.7 s  the longest time between regular checks that meets the deadline
+//	period              5 s    the time that is used: Interval, or longestPeriod if that is shorter
+//	recheckInterval     2.5 s  replaces the period while the status may be about to change
+
 // Health configures the timing and thresholds of health checks. Zero fields default to DefaultHealth.
 type Health struct {
 	// Interval is the greatest time between the starts of two checks.

@@ -15,6 +15,12 @@ import (
 )
 
 // This file keeps the addresses of gateways that have a host name. lookups.go decides when names are looked up.
+//
+// A name has three sets of addresses:
+//
+//	latest    those of the last lookup that found any
+//	recent    the latest, and earlier ones that have not expired; these become targets (expandTargets)
+//	servable  those that clients may get: the recent ones with a check result, or else the latest (servableAddrs)
 
 const (
 	// maxNames limits the host names of a queue that are looked up.

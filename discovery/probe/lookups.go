@@ -18,6 +18,12 @@ import (
 // This file decides when host names are looked up. hostnames.go keeps the results.
 //
 // Each name belongs to a queue, usually one for each cluster. A goroutine goes through the queue in rounds.
+// New, quick and slow names (the three "paces") have separate rounds. Within a round, three things delay a lookup:
+//
+//   - host.due: the round skips the name until then. This spreads out the repeats if there are many names.
+//   - Prober.lookupLimiter: the round waits for this rate limit, which all queues share.
+//   - The previous lookup: the round waits for pauseAfterName, and then until that lookup has ended or has got one of
+//     the maxOverlapping slots to go on in the background.
 
 const (
 	// The names of a queue are looked up one after another, with a pause after each and after all. The machine's name server

@@ -8,6 +8,9 @@
 // A check is "silent" if it gets no reply at all, not even a reset. A "sample" is a remote endpoint or gossip address that
 // is checked only to learn whether its cluster is alive. The code calls every other target a gateway.
 //
+// Three words describe a bad target. It is "failing" if its last check failed, [Down] after [Health.Unhealthy] such
+// checks in a row, and "condemned" if it is inferred to be down from the silence of other targets.
+//
 // Start at [Prober.Run]. A target passes through these files:
 //
 //	table.go, targets.go, sample.go  find what to check in each cluster
@@ -68,7 +71,7 @@ const (
 // Config is what a Prober needs. The zero Config will do.
 type Config struct {
 	Health Health // zero fields take DefaultHealth's
-	// Rates replace the limits for each interval, for simulations.
+	// Rates limit the checks in each period. Zero selects the default limits; simulations set others.
 	Rates schedule.Rates
 	// Fit returns a filter for the addresses that may be dialled. It is called when targets change. Nil means
 	// discovery.Fit.
@@ -108,6 +111,13 @@ func (c Config) withDefaults() Config {
 }
 
 // Prober checks targets while Run runs. All methods are safe for concurrent use.
+//
+// Three loops share the groups, each with its own timer:
+//
+//   - dispatch starts the checks that are due. A result that changes something marks its group as pending.
+//   - resolveHosts, one for each queue of host names, looks them up. New addresses mark the group as changed and
+//     pending, as new targets do.
+//   - Run rebuilds the probes of changed groups, and publishes the pending ones in a new Snapshot.
 type Prober struct {
 	cfg     Config
 	current atomic.Pointer[Snapshot]
@@ -118,7 +128,7 @@ type Prober struct {
 
 	lookupLog     *slog.Logger // omits repeated messages
 	lookupLimiter *rate.Limiter
-	overlapping   [paceCount]chan struct{} // a semaphore for each pace: see maxOverlapping
+	overlapping   [paceCount]chan struct{} // semaphores for the background lookups of new, quick and slow names
 
 	tableMu sync.Mutex               // taken before mu; lets SetTable read the table without holding mu
 	inputs  map[string]clusterInputs // by cluster, as of the last SetTable; guarded by tableMu
@@ -130,10 +140,10 @@ type Prober struct {
 	isAllDecided    bool              // see Decided
 	probeCount      int               // in all groups
 	hostCount       int               // host names in all groups
-	maxPerGroup     int               // how many probes each group may have
+	maxPerGroup     int               // how many probes each group may have: its share of the memory
 
 	schedule      *schedule.Schedule[*targetProbe]
-	earliestBatch time.Time // the end of the pause after the last batch of checks
+	earliestBatch time.Time // dispatch starts no check before this, even if it is woken
 	nextBatch     time.Time // when dispatch wakes up by itself
 
 	byID   map[uint64]*targetProbe // the probes that share results with other replicas; nil until Trust needs it
@@ -177,7 +187,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	running.Go(func() { p.dispatch(ctx, &running) })
 
 	for {
-		isPending := p.refresh(ctx, &running)
+		isPending := p.refresh(ctx, &running) // true if a group's changes are held back for a later snapshot
 		if !backoff.Sleep(ctx, publishInterval) {
 			return nil
 		}

@@ -14,6 +14,9 @@ import (
 // This file turns the probes of each group into a Snapshot. Package pathhealth judges their results together, and may
 // "condemn" a gateway: infer that it is down, because the rest of its address or its path has stopped replying.
 // A path is all gateways of one kind and IP family in a cluster.
+//
+// A status belongs to one target. A judgement is all that pathhealth concludes about a group, and the verdict is the
+// part of it that agents get. Condemning changes only the published state: the probe keeps its own.
 
 // groupSnapshot is one group's part of a Snapshot. It is immutable.
 type groupSnapshot struct {
@@ -148,6 +151,7 @@ func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
 		p.forgetFailure()
 	}
 
+	// A port that was silent before its address was lost has a fault of its own, which outlasts that of the address.
 	p.fellWithAddress = isLost && p.silences > 0 && p.observed.SilentSince.After(since)
 	p.isCondemned = j.Condemns(&p.observed)
 }
@@ -161,7 +165,7 @@ func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
 }
 
 // isInFirstRound reports whether some target or host name still awaits its first result. Once the first round is over,
-// new targets do not restart it.
+// new targets do not restart it. Unlike isDecided, it waits for samples too, and for all probes that take turns.
 func (g *group) isInFirstRound(next *groupSnapshot) bool {
 	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
 		return false

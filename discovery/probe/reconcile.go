@@ -15,8 +15,15 @@ import (
 // refresh to apply it. It also clears isAllDecided, so that [Prober.Decided] does not report an outdated snapshot as
 // complete. To publish a group is to put its results into a new Snapshot.
 //
-// A group has two marks: isChanged says that its probes must be rebuilt, and pending says how soon refresh visits it
-// (urgency.go). Groups share two budgets: memory limits how many probes exist, and rates how often they are checked.
+// A group has two marks: pending says how soon it must be published, and isChanged that its probes must be rebuilt
+// first. refresh takes these steps:
+//
+//  1. It selects the groups that are due, by their pending mark. The others wait, even if they are changed.
+//  2. reconcileLocked divides the memory (how many probes may exist), rebuilds the probes and clears isChanged.
+//  3. divideRatesLocked divides the rates (how many checks run in a period).
+//  4. publishLocked publishes the due groups and clears pending.
+//
+// All groups share the memory and the rates, so steps 2 and 3 may mark other groups, for a later refresh.
 
 // setWantedLocked replaces the targets of a group, and creates it if it is new.
 func (p *Prober) setWantedLocked(name string, list targetList) {

@@ -12,6 +12,10 @@ import (
 // checks passed, and they postpone their own. Only successes are shared, and only for targets that the receiver also
 // considers up, so each replica detects a failure by itself and depends on no other. Targets that take turns are not
 // shared: their verdict depends on the replies that this watcher gets.
+//
+// The sender collects IDs in sharePassLocked, which its watcher fetches with Passed. The receiver's watcher hands them
+// to Trust. That postpones each check by a little more than an interval, so that the sender's next pass arrives first.
+// If none arrives, the check runs.
 
 const (
 	// minTargetsToShare is the number of targets from which results are shared. Fewer checks cost less than the

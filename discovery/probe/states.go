@@ -8,6 +8,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
+// This file condenses a group's results for the agents. For example, a node with 100 ports, of which one refuses
+// connections, takes two entries: the address is up, and that port is down. Prober.snapshotOf calls setStates.
+
 // States returns the snapshot as agents get it: the state of each address, those of the ports that differ from it, and the verdicts.
 // An address is up if any of its ports is, and down if nothing answers on those that were checked. A port that refuses
 // connections says nothing about others: a node does so for a service without Pods.

@@ -7,6 +7,15 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 )
 
+// This file turns the results of one target into its state. Prober.finishJob calls observe after each check.
+// Two counters run side by side:
+//
+//   - streak counts passes or failures in a row, and decides whether this target is Up or Down.
+//   - silences counts only failures without any reply. At Health.Unhealthy it sets observed.IsSilent, from which
+//     package pathhealth may infer that other targets are down too. State.Silent describes just the last check.
+//
+// So a port that refuses connections goes Down, but is never silent.
+
 // targetProbe is the check state of one target. The prober's lock guards it.
 type targetProbe struct {
 	// Snapshots share the target and the state, so a change replaces them.
@@ -18,11 +27,11 @@ type targetProbe struct {
 	observed pathhealth.Observation // the evidence for package pathhealth
 
 	rtt            time.Duration // smoothed; State.RTT follows only its larger changes
-	timeout        time.Duration // replaces Health.Timeout if it is longer: see adaptTimeout
+	timeout        time.Duration // for a tunnel on a slow path; replaces Health.Timeout if it is longer
 	id             uint64        // the target's ID among watcher replicas; 0 until sharedID sets it
 	postponedUntil time.Time     // set when another watcher's check has passed
 
-	streak    int  // consecutive identical results
+	streak    int  // consecutive passes if isPassing, or else consecutive failures
 	silences  int  // consecutive checks without any reply
 	isPassing bool // the last check has passed
 
@@ -34,7 +43,7 @@ type targetProbe struct {
 // noState is the state of all targets before their first check.
 var noState = &State{}
 
-// isGateway reports whether the target is checked for its own sake, unlike a sample: see sample.go.
+// isGateway reports whether the target is checked for its own sake, unlike a sample, which stands for its cluster.
 func (p *targetProbe) isGateway() bool { return p.observed.Role == pathhealth.Gateway }
 
 // isFailing reports whether the last check has failed. A new probe is neither passing nor failing.
@@ -53,7 +62,7 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 
 	// A local failure does not count against the target, unless a route that used to work is gone: the route to a remote
 	// cluster may be withdrawn when that cluster is lost.
-	isFromTable := p.observed.Origin != noOrigin
+	isFromTable := p.observed.Origin != noOrigin // the target comes from Prober.SetTable
 	hasEverReplied := !p.observed.RepliedAt.IsZero()
 	hasLostRoute := r.noRoute && hasEverReplied && isFromTable
 	if r.localError && !hasLostRoute {
@@ -75,9 +84,9 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 	}
 	p.setState(state)
 
-	// A target whose verdict may be about to change is checked again sooner.
-	contradictsStatus := p.isPassing == (state.Status == Down)
-	isFallingSilent := r.silent && !p.observed.IsSilent // IsSilent takes h.Unhealthy silent checks in a row
+	// A target whose status may be about to change is checked again sooner.
+	contradictsStatus := p.isPassing == (state.Status == Down) // it passes while Down, or fails while Up or Unknown
+	isFallingSilent := r.silent && !p.observed.IsSilent        // IsSilent takes h.Unhealthy silent checks in a row
 	switch {
 	case contradictsStatus, isFallingSilent:
 		return schedule.InDoubt

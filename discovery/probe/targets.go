@@ -13,6 +13,7 @@ import (
 
 // This file derives a cluster's targets from its records. Prober.SetTable calls collectTargets when those change. The
 // owner of a target is a namespace or, for gateway sets and the tunnel, pathhealth.Operator.
+// A gateway set is a list of gateways in the cluster's record, for the services that have none of their own.
 
 // Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
 //
@@ -47,7 +48,7 @@ type targetCollector struct {
 	hasService     map[pathhealth.Origin]bool // the pairs of gateway kind and owner that have a numbered service
 
 	isDirect  bool       // clients reach some service over a shared network
-	endpoints []endpoint // the candidates for the sample
+	endpoints []endpoint // a few of these are checked, to learn whether the cluster is alive
 }
 
 // gatewayPort identifies a target within its cluster.

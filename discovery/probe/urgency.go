@@ -7,7 +7,15 @@ import (
 // This file decides when a group's changes are published. That reads all of its probes, so changes are batched.
 //
 // A group "takes turns" if it has more probes than checks in a period. It is also "partial" if its share of the rate
-// is a cause of that, and not just the limit for each address. health.go defines the detection deadline.
+// is a cause of that, and not just the limit for each address.
+//
+// After each check, urgencyOf rates the change, and group.pending keeps the highest rating until it is published.
+// Prober.refresh calls isDue, which turns that rating into a minimum age of the group's last snapshot:
+//
+//	urgent                 none, since a dead gateway must leave the answers within Interval × Unhealthy + 1 s
+//	urgent, taking turns   urgentPausePerTarget for each probe, up to maxUrgentPause
+//	canWait                otherPausePerTarget for each probe, up to maxOtherPause
+//	canWait, partial       the time to run half of the checks that it needs, and at least maxOtherPause
 
 // urgency says how soon a group needs a new snapshot.
 type urgency uint8
@@ -36,7 +44,7 @@ func (g *group) urgencyOf(before, after *targetProbe) urgency {
 	isOnlyRTT := withNewRTT == *after.state
 
 	// Clients already use the unchecked addresses of a partial group, so a first pass changes nothing for them.
-	// An awaited probe is still urgent, because Prober.Decided waits for it.
+	// An awaited probe, one of the first to be checked, is still urgent, because Prober.Decided waits for it.
 	wasUsable := before.state == noState && after.isPassing && g.isPartial() && !after.isAwaited
 	if isOnlyRTT || wasUsable {
 		return canWait

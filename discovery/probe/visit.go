@@ -21,7 +21,7 @@ type visit struct {
 	isSentToHTTPS    bool // the response redirects to HTTPS on the same host
 	isRedirected     bool // the check has followed that redirect
 	needsCertificate bool // the server demands a client certificate
-	isInDoubt        bool // the server may demand one: see tlsClient.isRefusal
+	isInDoubt        bool // the server may demand one; completeVisit retries with TLS 1.2 to find out
 }
 
 // completeVisit makes the further connections that the first result, r, calls for, and returns the final result.
