@@ -2,7 +2,7 @@ package locality
 
 import "cmp"
 
-// admission ranks candidates by how fit they are for traffic, the best first. Only those at the best level present are
+// admission grades candidates by how fit they are for traffic, the best first. Only those at the best level present are
 // eligible. So even a cluster that fails its health checks gets traffic if there is no better one.
 type admission uint8
 
@@ -17,7 +17,7 @@ const (
 )
 
 // selectEligible decides which candidates may get traffic: those at the best admission level that no priority outranks.
-// A candidate is outranked if its isthmus.dev/priority number is higher than the active one.
+// A candidate is outranked if its isthmus.dev/priority number is higher than that of the clusters which serve.
 func (d *decision) selectEligible() {
 	d.activePriority = d.findActivePriority()
 

@@ -9,6 +9,9 @@ import "github.com/isthmus-dns/isthmus/discovery"
 //   - A portion is one entry of a distribute rule, such as "us-west1/*: 80". Such a rule overrides the tiers.
 //   - A group has the candidates that share one fraction of the answers: those of a tier, or of a portion.
 //   - An admission level says how fit a candidate is for traffic. Only those at the best level present are eligible.
+//   - A load is a group's fraction of all answers. A share is one candidate's: its part of the load, by weight.
+//   - Candidate.Priority is the owner's isthmus.dev/priority, and applies before the tiers. A candidate is "outranked"
+//     if its number is higher than that of those which serve. Verdict.Priority is different: it is normally the rank.
 
 // Decide assigns each candidate to a tier and divides the answers among the eligible candidates. The policy is the
 // service's, compiled from viewer.Routing. The order of the candidates affects only the order of the verdicts.

@@ -62,6 +62,7 @@ func distribute(groups []group, to []portion, spillBelow uint32) bool {
 		return false
 	}
 
+	// Scaling the running sum, instead of each weight, makes the rounded loads add up exactly.
 	var weightSoFar, assigned uint64
 	for i := range to {
 		weightSoFar += effective[i]

@@ -5,6 +5,9 @@ import (
 	"sort"
 )
 
+// This file picks the cluster for one answer. The 64-bit numbers are cut into one range for each candidate that gets
+// answers: with shares of 75 % and 25 %, a random number in the lower three quarters picks the first.
+
 // Plan is the routing decision for one service and one viewer. It is immutable. The zero Plan has no candidates.
 type Plan struct {
 	// Verdicts are in the order of the candidates.

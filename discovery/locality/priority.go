@@ -6,12 +6,13 @@ import (
 	"slices"
 )
 
-// Owners can rank their clusters with isthmus.dev/priority. Traffic never spills from one number to the next: an active
+// Owners can order their clusters with isthmus.dev/priority. Traffic never spills from one number to the next: an active
 // database and its standby must not both get clients. A candidate's admission level says how fit it is for traffic;
 // lower is better there too.
 
 // findActivePriority returns the lowest priority number among the candidates at the best admission level. A pending
 // health check does not count against a candidate, or each start of a watcher would move the clients.
+// For example, an unchecked cluster with priority 1 keeps the clients from a healthy one with 2, until it is found down.
 func (d *decision) findActivePriority() uint32 {
 	best := never
 	for _, place := range d.placements {

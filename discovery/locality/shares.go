@@ -9,6 +9,8 @@ import (
 
 // This file is the step of Decide that divides the answers among the tiers: sets of equally near clusters, ranked from
 // the nearest. A tier with too few ready endpoints spills a part of its traffic to the next.
+// For example, with spillBelow at 50 %, a tier with 2 of 10 endpoints ready has a "health" of 20 / 50. It keeps 40 % of
+// the answers, and a healthy next tier gets 60 %.
 
 // fullLoad represents 100 % of the answers in fixed point. Sums are exact, so no tier gets traffic from a rounding
 // error and the order of the candidates does not matter.
@@ -48,6 +50,7 @@ func (d *decision) buildGroups(n int, groupOf func(*placement) int) {
 		place.group = groupOf(place)
 
 		// A candidate that is left out on purpose, or is not checked yet, does not lower its tier's health.
+		// The level drained is an operator's drain (c.Spare), whereas c.Drained treats the cluster as absent.
 		isPassedOver := !d.admits(i) && (place.admission == unchecked || place.admission == drained)
 		if place.group == noGroup || c.Drained || isPassedOver || c.Priority != d.activePriority {
 			continue

@@ -41,7 +41,7 @@ func (p *Plan) setVerdicts(d *decision) {
 	for i := range p.Verdicts {
 		place := &d.placements[i]
 		isFitToServe := place.admission <= d.admitted // lower levels are better
-		if d.isOutranked(i) && isFitToServe {
+		if d.isOutranked(i) && isFitToServe {         // only its isthmus.dev/priority keeps it from serving
 			d.setOutranked(i)
 			continue
 		}
