@@ -55,8 +55,9 @@ func planEndpoints(w *World, found *inventory, selected map[discovery.Key]vip) m
 	for service, before := range selected {
 		v := w.replan(service, before, w.isStandard(service, found.services[service]))
 		switch {
-		case before.plan == nil && w.mayUndoFailover(service, v):
+		case before.mayWait(w.Now) && w.mayUndoFailover(service, v):
 			v = before // without a plan, its objects stay as they are
+			v.waitingSince = cmp.Or(before.waitingSince, w.Now)
 		case v.viaTunnel() && before.plan != nil && !before.viaTunnel() && !w.Loopback:
 			v.frozenUntil = w.Now.Add(listenTime)
 		case !w.Now.Before(v.frozenUntil):

@@ -3,6 +3,7 @@ package virtual
 import (
 	"net"
 	"slices"
+	"time"
 
 	discoveryv1 "k8s.io/api/discovery/v1"
 
@@ -15,8 +16,16 @@ import (
 // The results of a new watcher are final before it can miss a heartbeat, and before all ports have had their turn. Agents
 // remember what was down meanwhile. A virtual IP has only its EndpointSlices to show what an earlier watcher has taken out.
 
+// maxFirstPlanWait outlasts three missed heartbeats. The wait also delays new ports and priorities, and a first round may take long.
+const maxFirstPlanWait = time.Minute
+
+// mayWait reports whether the virtual IP has no plan yet, and has not waited too long for it.
+func (v vip) mayWait(now time.Time) bool {
+	return v.plan == nil && (v.waitingSince.IsZero() || now.Sub(v.waitingSince) < maxFirstPlanWait)
+}
+
 // mayUndoFailover reports whether a watcher's first plan for a virtual IP must wait, because it adds an address that may be dead.
-// It never waits while the virtual IP forwards to anything but usable remote addresses, so no new failover is delayed.
+// It never waits while the virtual IP forwards to anything but usable remote addresses.
 func (w *World) mayUndoFailover(service discovery.Key, v vip) bool {
 	if v.plan == nil || w.Slices == nil {
 		return false

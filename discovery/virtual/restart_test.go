@@ -2,6 +2,7 @@ package virtual_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -43,6 +44,11 @@ func TestRestartAfterFailover(t *testing.T) {
 			w.check(tt.down)
 			w.Gateways.Verdicts = map[string]*pathhealth.Verdict{"east": &tt.east}
 			require.Equal(t, tt.want, w.settle())
+
+			if name == "first round" {
+				w.Now = w.Now.Add(time.Minute)
+				require.Equal(t, unsplit, w.settle(), "the wait has a limit")
+			}
 
 			w.check()
 			require.Equal(t, unsplit, w.settle())

@@ -92,6 +92,8 @@ type vip struct {
 	selector selectorMode
 	// frozenUntil is set while the objects stay as they are, because the tunnel may not listen yet.
 	frozenUntil time.Time
+	// waitingSince is when its first plan was first held back: see restart.go.
+	waitingSince time.Time
 }
 
 func (v vip) viaTunnel() bool { return v.plan != nil && v.plan.viaTunnel }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -169,7 +170,11 @@ func (o *oracle) isNamed(report *api.Status, n name) bool {
 		isUnconfirmed := hasOnlyHeartbeats && p.Code == finding.ServiceUnconfirmed
 		isAboutOutage := p.Code == finding.ServiceDormant || p.Code == finding.QuotaExceeded || isUnconfirmed
 		isFull := strings.Count(p.Text, "/") == 3
-		return isAboutOutage && (isFull || strings.Contains(p.Text, fmt.Sprint(n.namespace, "/s", n.number)))
+		if isUnconfirmed {
+			isFull = strings.HasSuffix(p.Text, " more")
+		}
+		isListed := regexp.MustCompile(fmt.Sprint(n.namespace, "/s", n.number, `\b`)).MatchString(p.Text)
+		return isAboutOutage && (isFull || isListed)
 	})
 }
 
