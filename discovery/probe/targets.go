@@ -37,7 +37,8 @@ func Of(table *discovery.Table, localCluster string) (all []Target) {
 
 // targetCollector collects the targets of one cluster.
 type targetCollector struct {
-	clusterInputs
+	clusterInputs // record, gossip, isTunnelIdle and maxExtraPorts: see table.go
+
 	paths   *route.View
 	isLocal bool // local gateways are only resolved; remote clusters check them
 
@@ -99,6 +100,7 @@ func (c *targetCollector) addService(s *discovery.Service) {
 		}
 	}
 
+	// Kind is the path that local clients take. Entry is the path from other networks: gateways or the tunnel.
 	if class.Entry == route.Tunnel {
 		if !c.isTunnelIdle {
 			c.addSet(class.Gateways)
@@ -118,6 +120,7 @@ func (c *targetCollector) addGateways(s *discovery.Service, gateways []discovery
 		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s)}
 		checks = g.PortChecks(checks, s)
 		for n, at := range checks {
+			// A service without gateways of its own uses a set, and addSet has added g.Port for those.
 			isInSets := len(s.Gateways) == 0 && at.Port == g.Port // as for nearly all services
 			if !isInSets && c.addPort(c.serviceTargets, g, at, portUse{origin: origin, isSecond: n > 0}) {
 				added = append(added, origin)
@@ -142,6 +145,8 @@ func (c *targetCollector) addSet(gateways []discovery.Gateway) {
 
 // numberService sets Origin.Service for the gateways of one service. Lower numbers are checked first. Each owner's first
 // service with a kind of gateway gets a low number, so that the first checks cover many namespaces.
+// For example, the load balancers of a/x, a/y and b/z are checked in the order a/x, b/z, a/y.
+// The targets from addPort point to these origins, and so get the number too.
 func (c *targetCollector) numberService(origins []*pathhealth.Origin) {
 	if len(origins) == 0 {
 		return
@@ -149,8 +154,9 @@ func (c *targetCollector) numberService(origins []*pathhealth.Origin) {
 
 	c.services++
 	number := c.services
+	// Service is still 0 here, so the keys differ only in kind and owner.
 	if c.hasService[*origins[0]] {
-		number += 2 * maxTrackedPerGroup // more than there are services
+		number += 2 * maxTrackedPerGroup // more than there are services, so it sorts after all first ones
 	}
 	c.hasService[*origins[0]] = true
 	for _, origin := range origins {
@@ -191,6 +197,7 @@ func (c *targetCollector) addPort(to targetsByPort, g *discovery.Gateway, at dis
 		switch known := to[key]; {
 		case c.setTargets[key] != nil: // it is checked as part of a set
 		case known != nil:
+			// A shared port stays Second only if no service has it as its first.
 			known.Second = known.Second && use.isSecond
 		case len(to) == maxTrackedPerGroup:
 			c.omitted++
