@@ -13,6 +13,9 @@ import (
 // The tunnel knows more than DNS: the port, the rules for HTTP requests, and the clusters that it has ejected after
 // failures. So it may send clients elsewhere than the decision says. This file asks package serving where, as the
 // tunnel does, and corrects the explanation.
+//
+// explainTunnel asks once, and correctVerdict then applies the result to each cluster. A backend is a port of a service
+// in one cluster. Its obstacle is what speaks against using it, if anything.
 
 // traffic is where the tunnel sends the local clients of a Question.
 type traffic struct {
@@ -46,6 +49,7 @@ func (ex *explainer) explainTunnel(q Question, out *Explanation) error {
 // trafficOf returns where the tunnel sends the clients of a question, or nil if they do not use the tunnel.
 func (d *Decider) trafficOf(e *discovery.Entry, q Question) (*traffic, error) {
 	world := serving.World{Source: d, Observe: q.Observe}
+	// One query for each port, and at least one. A port that is routed per request comes with its default Rule.
 	ports := world.Ports(serving.Name{Target: serving.Target{Service: e.Key}, Global: true})
 	query, err := choosePort(e, ports, q.Port)
 	if err != nil {
@@ -53,7 +57,7 @@ func (d *Decider) trafficOf(e *discovery.Entry, q Question) (*traffic, error) {
 	}
 
 	query.Without = q.Without
-	if query.Rule != nil { // the port is routed per request
+	if query.Rule != nil { // replace the default with the rule for the question's request
 		r, err := requestOf(q)
 		if err != nil {
 			return nil, err
@@ -104,8 +108,8 @@ const (
 	reasonFallback = "fallback"
 )
 
-// correctVerdict changes the verdict of DNS about a cluster to that of the tunnel. It returns the reason and the rule
-// that explain the difference, or two empty strings.
+// correctVerdict changes the verdict of DNS about a cluster to that of the tunnel. It returns a label (reason) and a
+// text (rule) that explain the difference, or two empty strings to keep those of DNS.
 func (t *traffic) correctVerdict(v *locality.Verdict, c *locality.Candidate) (reason, rule string) {
 	b, isDestination := t.backendIn(c.Cluster)
 	// DNS had the cluster selected (wasIn), unusable (wasOut), or on standby (neither).
@@ -126,6 +130,7 @@ func (t *traffic) correctVerdict(v *locality.Verdict, c *locality.Candidate) (re
 		return explainUsedBackend(b, wasIn, byRule)
 	}
 
+	// The tunnel sends nothing there. The cluster is on standby, unless it is or becomes TierOut.
 	switch {
 	case wasOut:
 		return "", ""
@@ -147,13 +152,13 @@ func (t *traffic) correctVerdict(v *locality.Verdict, c *locality.Candidate) (re
 // explainUsedBackend is the part of correctVerdict for a backend that gets traffic. wasIn says that DNS selects it too.
 func explainUsedBackend(b serving.Backend, wasIn bool, byRule string) (reason, rule string) {
 	switch {
-	case b.Obstacle == serving.Awaited:
+	case b.Obstacle == serving.Awaited: // no endpoint is ready, but its failover delay is still running
 		return string(serving.Awaited), b.Obstacle.String()
 	case b.Holds && b.Obstacle != serving.None:
 		return string(serving.Awaited), "its failover delay keeps the clients: " + b.Obstacle.String()
 	case b.Obstacle.Rank() == serving.RankEjected:
 		return reasonEjected, "ejected, but no alternative: " + b.Obstacle.String()
-	case b.Pinned:
+	case b.Pinned: // the HTTP rule names its cluster or region
 		return reasonRule, byRule
 	case !wasIn:
 		return reasonFallback, "the preferred clusters cannot serve"
