@@ -3,6 +3,8 @@ package locality
 // A distribute rule replaces "the nearest first" with percentages, such as 80 for us-west1/* and 20 for us-east1/*.
 // Each pattern with its percentage is a portion. A load is a fraction of all answers, with fullLoad for 100 %, and a
 // group has the candidates that share one. Health is the part of its load that a group has enough ready endpoints for.
+// If the health of us-west1 above is 50 %, the weights become 40 and 20, so it gets two thirds of the answers.
+// shares.go has health, spill and scale.
 
 // The candidates of a portion form two adjacent groups.
 const (
@@ -53,8 +55,8 @@ func distribute(groups []group, to []portion, spillBelow uint32) bool {
 		healthy := pair[regularGroup].healthy + pair[demotedGroup].healthy
 		endpoints := pair[regularGroup].total + pair[demotedGroup].total
 
-		// The last 14 bits are dropped, so that the sum fits 64 bits: there are at most 100
-		// patterns, each with a weight of at most 100.
+		// Health is at most fullLoad, 2^62. The weights sum to less than 2^14: at most 100 patterns of at most 100.
+		// So dropping 14 bits keeps total within 64 bits.
 		effective[i] = uint64(to[i].weight) * (health(healthy, endpoints, spillBelow) >> 14)
 		total += effective[i]
 	}
@@ -67,6 +69,7 @@ func distribute(groups []group, to []portion, spillBelow uint32) bool {
 	for i := range to {
 		weightSoFar += effective[i]
 		upTo := scale(fullLoad, weightSoFar, total)
+		// This stores the result: the pattern's two groups share the range [assigned, upTo) of all answers.
 		spill(groupsOfPortion(groups, i), assigned, upTo-assigned, spillBelow)
 		assigned = upTo
 	}
@@ -80,7 +83,8 @@ func (d *decision) portionWeight(place *placement, weight uint64) uint64 {
 	pair := groupsOfPortion(d.groups, place.portion)
 	load := pair[regularGroup].load + pair[demotedGroup].load
 
-	// Rounded to the nearest number, but at least 1.
+	// parts × (load / fullLoad) × (weight / the group's weight), but at least 1.
+	// scale rounds down, so twice the value is computed, and then halved to the nearest number.
 	double := scale(2*parts, scale(load, weight, d.groups[place.group].weight), fullLoad)
 	return max((double+1)/2, 1)
 }
