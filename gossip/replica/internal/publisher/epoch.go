@@ -12,6 +12,9 @@ import (
 
 // An epoch numbers a leader's term. Versions are ordered by epoch first, so a new leader's versions supersede whatever
 // an earlier leader still sends.
+//
+// A twin is another cluster that declares our name and uid. Its epochs compete with ours, but the name belongs to the
+// one with the better claim, normally the one that took it first: see twin.go.
 
 // Epochs stores the highest epoch that this cluster ever published under. The watcher's source implements it.
 type Epochs interface {
@@ -51,8 +54,8 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 		return 0, errExpired // a new epoch would depose the rightful leader
 	}
 
-	// The epoch must also exceed that of a twin, a cluster with our name and uid, and the one in which we took the
-	// name.
+	// The stored epoch may be behind three others: a twin's (0 without one), the one in which we took the name
+	// (Tenure), and that of our part's current head.
 	highest := max(p.config.Name.twinEpoch(), p.config.Name.Tenure().Since)
 	if h := p.config.Store.Head(p.cluster); h != nil {
 		highest = max(highest, h.Epoch)
@@ -75,20 +78,21 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 }
 
 // headOfEpoch returns the current head of our part if we may still publish under the given epoch.
+// Any error ends the term, and Lead decides when to try another.
 func (p *Publisher) headOfEpoch(epoch uint64) (*part.Head, error) {
 	h := p.config.Store.Head(p.cluster)
 	if h != nil && h.Retired && p.config.Store.Local().Owns(h) {
 		return nil, store.ErrRetired // checked first, because a retirement changes the epoch too
 	}
 	if h == nil || h.Epoch != epoch {
-		return nil, store.ErrDeposed
+		return nil, store.ErrDeposed // another local watcher has taken over
 	}
 
 	if err := p.config.Name.takenByTwin(); err != nil {
-		return nil, err
+		return nil, err // the twin has the better claim, so we yield
 	}
 	if p.config.Name.twinEpoch() >= epoch {
-		return nil, errOutranked
+		return nil, errOutranked // we keep the name, so Lead takes a higher epoch at once
 	}
 	return h, nil
 }
