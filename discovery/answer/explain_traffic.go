@@ -14,7 +14,7 @@ import (
 // failures. So it may send clients elsewhere than the decision says. This file asks package serving where, as the
 // tunnel does, and corrects the explanation.
 //
-// explainTunnel asks once, and correctVerdict then applies the result to each cluster. A backend is a port of a service
+// explainTunnel asks once, and correctVerdict applies the result to each cluster. A backend is a port of a service
 // in one cluster. Its obstacle is what speaks against using it, if anything.
 
 // traffic is where the tunnel sends the local clients of a Question.
