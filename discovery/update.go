@@ -97,10 +97,10 @@ func (t *Table) Drop(cluster string) {
 	})
 }
 
-// missingLocked lists the keys of a cluster's part that a complete set lacks. It walks the whole table, since clusters
+// missingLocked lists a cluster's services that are in the table but not in whole. It walks all rows, since clusters
 // are rarely removed or replaced and an index per part would take 5 MiB for 100,000 services.
 func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
-	p := t.packers[cluster]
+	p := t.packers[cluster] // counts the cluster's services, and identifies its record in a row
 	if p == nil || p.services == 0 {
 		return nil
 	}
@@ -150,7 +150,7 @@ func (t *Table) editClustersLocked(recordsChange bool, edit func()) {
 		}
 		t.records.Store(&records)
 		t.layout.Add(1)
-		t.journal.add(allKeys)
+		t.journal.add(allKeys) // tells ChangedSince that any name may be affected
 	}
 
 	t.generation.Add(1)

@@ -19,7 +19,7 @@ func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candid
 		return
 	}
 
-	// The entry may be a part of the service, such as one zone, and all parts must agree.
+	// e may cover only some endpoints, such as one zone. Judge the whole service, so that all such entries agree.
 	whole := cmp.Or(s.table.Lookup(e.Candidates[0].Service.Key()), e)
 	mayHaveOneWriter := route.MayHaveOneWriter(whole)
 	canFailOver := isAnyUnheard && !mayHaveOneWriter && s.hasLiveExport(whole)
@@ -34,8 +34,8 @@ func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candid
 	}
 }
 
-// isUnheard reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies. That is more than
-// locality.Silent, which means only the first.
+// isUnheard reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies. In contrast,
+// locality.Silent says only that the heartbeats have stopped.
 func isUnheard(c locality.Candidate) bool { return c.Health.Evidence == pathhealth.ByHeartbeats }
 
 // hasLiveExport reports whether an undrained cluster can serve a service, and is local, replies or sends heartbeats.
@@ -49,7 +49,7 @@ func (s *state) hasLiveExport(e *discovery.Entry) bool {
 		// Evidence is ordered by strength: anything above ByHeartbeats comes from checks.
 		verdict := s.health[c.Cluster].verdict
 		isAlive := verdict == nil || verdict.Cluster != pathhealth.Down || c.Health.Evidence > pathhealth.ByHeartbeats
-		if canServe && isAlive && !c.Spare {
+		if canServe && isAlive && !c.Spare { // Spare means drained by an operator
 			return true
 		}
 	}

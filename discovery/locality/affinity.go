@@ -80,7 +80,8 @@ func (d *Draw) keepIfBest(u, inverse float64) bool {
 	return true
 }
 
-// uniform returns a number greater than 0 and less than 1, made from 64 bits.
+// uniform returns a number greater than 0 and less than 1. It takes the top 52 bits of h, which leaves a float64
+// room for the 0.5 that keeps the result above 0.
 func uniform(h uint64) float64 { return (float64(h>>12) + 0.5) / (1 << 52) }
 
 // ClientHash returns a hash of a client's whole address. A /64 prefix would not do for IPv6:

@@ -69,8 +69,8 @@ func (r Reason) FailsChecks() bool {
 	return r == ReasonDown || r == ReasonDownSilent || r == ReasonPanic || r == ReasonLastResort
 }
 
-// inReason returns why a candidate is in. d.admitted is the state of the fittest candidates, so a bad one means that
-// there is no alternative. nearest says that no nearer tier gets traffic.
+// inReason returns why a candidate is in. d.admitted is the best level among the candidates that no priority outranks
+// (admission.go), so a bad level means that there is no alternative. nearest says that no nearer tier gets traffic.
 func (d *decision) inReason(nearest bool) Reason {
 	switch {
 	case d.admitted == drained:
@@ -91,14 +91,14 @@ func (d *decision) inReason(nearest bool) Reason {
 func (d *decision) outReason(i int) Reason {
 	place := &d.placements[i]
 	if place.admission == partlyUp && !d.candidates[i].Spare {
-		// Partly up and not drained, it would be on standby. But another priority is active, so SRV records must not
-		// point to it.
+		// A candidate that is up on secondary ports only, and not drained (Spare), is normally on standby. This one
+		// is out because another isthmus.dev/priority is active, so SRV records must not point to it.
 		return ReasonDown
 	}
 	return cmp.Or(place.unusable, outReasons[place.admission])
 }
 
-// outReasons has why a usable candidate is out, by its eligibility level.
+// outReasons has why a usable candidate is out, by its admission level.
 var outReasons = [never + 1]Reason{
 	unchecked:   ReasonUnchecked,
 	drained:     ReasonDrained,

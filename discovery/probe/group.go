@@ -110,8 +110,8 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	}
 }
 
-// forgetResults drops all probes, because another cluster has the name now. Host names keep their latest addresses
-// until DNS returns others.
+// forgetResults drops all probes, because another cluster has taken the group's name. Host names become due for a
+// lookup, and keep only the addresses of their last one, until DNS returns others.
 func (g *group) forgetResults() {
 	g.setProbes(nil, time.Now(), 0)
 	g.awaited = 0
@@ -136,8 +136,9 @@ func compareWanted(x, y wantedTarget) int {
 
 func byService(x, y *targetProbe) int { return cmp.Compare(x.observed.Service, y.observed.Service) }
 
-// place says which other targets a probe takes turns with: those in its lane. There is a lane for each kind of gateway
-// and IP family. Gateway sets have their own lanes, because many services depend on each of their addresses.
+// place says which other targets a probe takes turns with: those in its lane. There is a lane for each role and
+// path (a kind of gateway in one IP family). The gateways that a cluster's operator configures have their own lanes,
+// because many services depend on each of their addresses.
 func (p *targetProbe) place() schedule.Place {
 	type lane struct {
 		path     pathhealth.Path

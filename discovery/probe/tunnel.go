@@ -65,8 +65,8 @@ func (p *targetProbe) adaptTimeout(r result, took time.Duration, h Health) {
 	p.timeout = min(timeout, maxTunnelTimeout)
 
 	// An Unknown tunnel has never passed, so streak counts its failures. Its path may only be slow, so the check that
-	// would mark it as down gets one more period. That still meets the detection deadline (see grace in health.go),
-	// which allows for a period before the first failed check.
+	// would mark it as down may take one period longer. The deadline for detecting a failure allows that: it includes
+	// a period between the last good check and the first failed one (Health.longestPeriod), which was not spent here.
 	isBeforeFirstVerdict := p.state.Status == Unknown && p.streak == h.Unhealthy-1
 	if isBeforeFirstVerdict && r.mayBeSlow() {
 		p.timeout = min(h.Timeout+h.longestPeriod(), maxFirstVerdictTimeout)

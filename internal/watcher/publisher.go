@@ -52,7 +52,8 @@ func (w *Watcher) lead(ctx context.Context) {
 	}
 }
 
-// beginTerm takes over what the last leader has published and this watcher may not know.
+// beginTerm takes over what the last leader has published and this watcher may not know: the last addresses of
+// gateways that have lost theirs, and which addresses of published hosts the local cluster has reached before.
 func (w *Watcher) beginTerm() {
 	w.source.Inherit()
 	w.hosts.Inherit((*w.table.Sightings())[w.config.Cluster])

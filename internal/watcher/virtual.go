@@ -99,7 +99,8 @@ func (v *virtualIPs) reconcileLoopback(c *config.Config, before virtual.IPs, wor
 		return // the inputs are incomplete, so agents keep the addresses that they know
 	}
 
-	// The port tells apart the clusters of two demos on one machine, which have the same names.
+	// OnLoopback derives the addresses from a name for this tunnel. The port is part of that name, because two demos
+	// on one machine have the same cluster names.
 	_, port, _ := net.SplitHostPort(c.Tunnel.Listen)
 	world.Existing = plan.OnLoopback(c.Cluster + ":" + port)
 	plan = plan.Next(world)
@@ -130,7 +131,7 @@ func (v *virtualIPs) sendToAgents(addrs map[discovery.Key][]netip.Addr, ports ma
 		}
 	}
 
-	v.replica.LeadVirtualIPs(addrs, ports)
+	v.replica.LeadVirtualIPs(addrs, ports) // agents get the addresses, and the tunnel their ports
 }
 
 // last returns the latest plan, which is empty at the start.

@@ -13,14 +13,15 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// This file reports the records that the budget omits (plan.go): in the log, in `isthmus status`, and to the source.
+// The budget limits the local records to what remote clusters can hold, and a plan lists the omitted ones (plan.go).
+// This file reports them: in the log, in `isthmus status`, and to the source.
 
 // standbyPlanInterval is how often a watcher that does not lead computes the plan, so that `isthmus status` may query
 // any watcher.
 const standbyPlanInterval = 10 * time.Second
 
-// ReportOmissionsTo sets a function that gets all omitted records whenever they change. displaced are those of the
-// hosts whose space services have taken. Call it before Run.
+// ReportOmissionsTo sets a function that gets all omitted records whenever they change. displaced are the omitted
+// hosts that would fit without the services. Call it before Run.
 func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts, displaced []discovery.HostKey)) {
 	p.onOmissions = f
 }
@@ -78,8 +79,8 @@ func (pl plan) omittedRecords() (services []discovery.Key, hosts, displaced []di
 	return services, hosts, displaced
 }
 
-// findings returns the lines of `isthmus status`. They are notes, because the cluster replicates, and the owners get
-// Events.
+// findings returns the lines of `isthmus status`. They are only notes, because the other records are still published,
+// and the owners of the omitted ones get Kubernetes Events.
 func (pl plan) findings() (all []finding.Finding) {
 	const raise = "raise GOMEMLIMIT and the memory limit, first of the agents, name servers and watchers of all remote clusters, " +
 		"and then of the local ones: see \"Limits\" in docs/operation.md"

@@ -11,14 +11,15 @@ import (
 )
 
 // A name belongs to one cluster at a time, which its uid identifies. Another cluster may take the name after a
-// retirement (`isthmus retire`). Twins are clusters that share both name and uid, and differ only in their instance.
+// retirement (`isthmus retire`). Twins are clusters that declare the same name and uid. They differ only in their
+// instance: the uid that each would have without that declaration, such as that of its kube-system namespace.
 // A head's tenure is the epoch since which its instance has had the name (twin.go).
 
 // RetireStep is how far a retirement is above the last epoch. Epochs follow the Unix time in milliseconds, so watchers
 // that missed the retirement stay below it for 34 years. part.MaxEpoch allows four million retirements.
 const RetireStep = 1 << 40
 
-// checkConflict refuses a head that contradicts the stored one or the local claim, or that adds one cluster too many.
+// checkConflict refuses a head that contradicts the stored one or the local [Claim], or adds one cluster too many.
 func (s *Store) checkConflict(current *state, h *part.Head) error {
 	stored := current.head
 	hasLocalName := s.isLocal(h.Cluster)
