@@ -1,8 +1,10 @@
 package discovery
 
-// Incarnation tells a cluster from an earlier or later one with the same name, such as after a rebuild. It keeps
-// [Cluster.UID] and [Cluster.Instance] apart, so that an upgrade, which only adds the instance, is not taken for a
-// replacement. An empty field is unknown.
+// Incarnation tells a cluster from an earlier or later one with the same name, such as after a rebuild. UID may be
+// declared in watcher.yaml, and then survives a rebuild. Instance is the UID that the cluster would otherwise have.
+//
+// An empty field is unknown. Older releases publish no instance, so the fields are compared separately: an upgrade,
+// which only adds the instance, must not be taken for a replacement.
 type Incarnation struct{ UID, Instance string }
 
 // Incarnation returns the cluster's incarnation, or the zero value for nil.
@@ -10,6 +12,7 @@ func (c *Cluster) Incarnation() Incarnation {
 	if c == nil {
 		return Incarnation{}
 	}
+	// A release that publishes instances omits one that equals the UID. InstanceID restores it.
 	if c.Knows(Instanced) {
 		return Incarnation{UID: c.UID, Instance: c.InstanceID()}
 	}

@@ -13,8 +13,8 @@ import (
 // clusters, or to the local tunnel. An A record carries no port, so clients need a virtual IP if a gateway listens on
 // other ports than the service. Package virtual creates it, and this file decides when DNS returns it.
 
-// To returns the route for clients that are sent to a cluster: to its share IP (see virtual_shares.go), to the virtual
-// IP, or to the cluster's own addresses.
+// To returns the route for clients that are sent to a cluster: to its share IP (a further virtual IP that lets DNS
+// apply weights, see virtual_shares.go), to the service's virtual IP, or to the cluster's own addresses.
 func (d *Decision) To(cluster int, v6 bool) *Route {
 	if d.hasShareIP(cluster, v6) {
 		return &d.shareIPs[cluster]
@@ -31,7 +31,8 @@ func (d *Decision) HasVirtualIP() bool { return len(d.virtual.V4)+len(d.virtual.
 // NeedsVirtualIP reports whether clients should get a virtual IP, whether it exists or not.
 func (d *Decision) NeedsVirtualIP() bool { return d.portsDiffer(d.V4) || d.portsDiffer(d.V6) }
 
-// setVirtual determines the families in which clients get the virtual IP.
+// setVirtual sets d.virtual, the route to the virtual IP in the families in which clients get it, and d.directCluster,
+// the local cluster if its clients bypass the virtual IP. It may replace the plan of one family, d.V4 or d.V6.
 func (d *Decision) setVirtual(s *state, in *inputs) {
 	d.directCluster = noCluster
 	viewer := in.viewer
@@ -94,9 +95,8 @@ func (d *Decision) planDirect(v6 bool, in *inputs) *locality.Plan {
 	return locality.Decide(in.viewer, in.policy, candidates)
 }
 
-// portsDiffer reports whether clients that get gateway addresses may miss a port, because a gateway listens on a
-// different port than the service or because only some clusters have it.
-// It also holds for a route through the tunnel, so callers use it to ask whether a plan needs a virtual IP.
+// portsDiffer reports whether a plan needs a virtual IP: a cluster is behind the tunnel, or a selected cluster has a
+// gateway with other ports than the service, or lacks a port that another cluster serves.
 func (d *Decision) portsDiffer(plan *locality.Plan) bool {
 	for i := range plan.Verdicts {
 		switch {

@@ -35,7 +35,10 @@ type Verdict struct {
 }
 
 // setVerdicts makes the verdicts from the loads of the groups, and lists the candidates that are in.
-// A group is usually a tier (equally near clusters), and its load is its fraction of all answers.
+// A group is usually a tier (equally near clusters), and its load is its part of all answers, out of fullLoad.
+//
+// A candidate's admission level grades its fitness for traffic. d.admits accepts the candidates at the best level
+// present (d.admitted), unless the Candidate.Priority in use (d.activePriority) outranks theirs.
 func (p *Plan) setVerdicts(d *decision) {
 	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
 	for i := range p.Verdicts {
@@ -94,7 +97,8 @@ func (d *decision) setVerdict(i, nearest int) {
 	case place.portion == noPortion: // no pattern of the distribute rule matches it
 		v.Reason = ReasonUnmatched
 	default:
-		// The distribute rule has the first two tiers: the second is for clusters demoted for missing heartbeats.
+		// Each portion (a pattern of the distribute rule, with its percentage) has two adjacent groups. So the
+		// remainder is 0 for regular clusters, and 1 for those demoted for missing heartbeats: the first two tiers.
 		v.Priority = place.group % groupsPerPortion
 		v.Weight = d.portionWeight(place, v.Weight)
 		v.Detail = d.portions[place.portion].text

@@ -35,7 +35,8 @@ type objects interface {
 	SelectsPods(service discovery.Key) bool
 }
 
-// reconcileKubernetes completes world with the local objects, plans the virtual IPs, and has the source write the changes.
+// reconcileKubernetes completes world with the local objects, plans the virtual IPs, and has the source (v.local)
+// write the changes. before is the previous plan.
 func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, world virtual.World) {
 	world.Existing = v.existing()
 	if world.Existing == nil {
@@ -44,6 +45,7 @@ func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, w
 
 	world.Slices = func(service discovery.Key) []*discoveryv1.EndpointSlice {
 		namespace := v.namespace
+		// A Standard virtual IP is one of mcsSetting, and so is in the service's own namespace.
 		if world.Existing[service].Standard {
 			namespace, _ = service.Split()
 		}
@@ -56,7 +58,8 @@ func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, w
 		world.TunnelSelector = svc.Spec.Selector
 	}
 
-	// These slices show which of the tunnel's ports are assigned to services already.
+	// Two kinds of EndpointSlices show which of the tunnel's ports are assigned already: reservations, which record
+	// a service's port numbers, and the slices of Services with isthmus.dev/import.
 	world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
 	world.Listed = v.local.ImportSlices()
 	if c.MCS {
@@ -87,8 +90,8 @@ func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, w
 	v.sendToAgents(plan.Usable, plan.Ports)
 }
 
-// updateRetired notes whether the local cluster is retired. A retirement that was undone counts until the local records
-// are back: a watcher that started in the meantime has none until the leader publishes again.
+// updateRetired notes whether the local cluster has given up its name (`isthmus retire`). A retirement that was undone
+// counts until the local records are back: a watcher that started meanwhile has none until the leader publishes again.
 func (v *virtualIPs) updateRetired(cluster string) {
 	hasRecords := discovery.FindCluster(*v.table.Records(), cluster) != nil
 	awaitsRecords := v.isRetired && !hasRecords
@@ -120,6 +123,8 @@ func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
 	return existing
 }
 
+// describeExisting describes the Service of a virtual IP. If it has a selector, Kubernetes writes its EndpointSlices:
+// Empty says that there are none yet, and Selects that Kubernetes has put endpoints into them.
 func (v *virtualIPs) describeExisting(svc *corev1.Service, isMCS bool) virtual.Existing {
 	ip := virtual.Existing{
 		Addresses: svc.Spec.ClusterIPs,

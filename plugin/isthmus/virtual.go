@@ -61,8 +61,9 @@ func (q *query) narrowToCluster(e *discovery.Entry, d *answer.Decision, cluster 
 	return d, cluster
 }
 
-// perClusterRoutes returns a route to each cluster of a service behind the tunnel, if each has an address of its own.
-// Otherwise it returns nil.
+// perClusterRoutes returns a route to each cluster, for records that name clusters as their targets, such as SRV.
+// It returns nil if no cluster is behind the tunnel, if one behind it lacks a virtual IP of its own, or if the query
+// is already narrowed to such a virtual IP, a topology zone or a region.
 func (q *query) perClusterRoutes(d *answer.Decision) (routes []*answer.Route) {
 	if !d.Tunnelled() || q.hasOwnVirtualIP || q.scopePrefix != "" {
 		return nil
@@ -82,8 +83,8 @@ func (q *query) perClusterRoutes(d *answer.Decision) (routes []*answer.Route) {
 	return routes
 }
 
-// hasOnlyServiceAddress reports whether a service without perClusterRoutes must itself be the target of its records,
-// because the tunnel leaves the names of its clusters without addresses.
+// hasOnlyServiceAddress reports whether records such as SRV must have the service itself as their target, given that
+// perClusterRoutes returned nil: behind the tunnel, CLUSTER.SERVICE.NAMESPACE has no address without a virtual IP.
 func (q *query) hasOnlyServiceAddress(d *answer.Decision, cluster int) bool {
 	return d.Tunnelled() && q.scopePrefix == "" && q.acceptsVirtualIP(cluster != anyCluster)
 }

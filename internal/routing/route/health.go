@@ -27,12 +27,14 @@ func (v *View) verdictOf(cluster string) *pathhealth.Verdict {
 }
 
 // healthPath returns the group of addresses that a verdict judges together: the hop's kind of gateway and IP family.
+// Package pathhealth calls that group a path. It is not this package's [Path], which leads to one export.
 func (h *Hop) healthPath(s *discovery.Service) pathhealth.Path {
 	return pathhealth.PathOf(KindOf(s, h.Gateway), h.Addr)
 }
 
 // applyVerdict completes the health of a hop, which so far has only the results of its own checks. A passed check
-// outranks the verdict.
+// outranks the verdict, and so does a check that the user has turned off (alwaysPasses). GatewayUnknown counts as up.
+// A gateway's owner is the service's namespace or, for gateway sets and the tunnel, the cluster's operator.
 func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
 	switch path := verdict.Paths[h.healthPath(s)]; {
 	case h.Health == locality.GatewayUp:
@@ -101,6 +103,7 @@ func (h *Hop) provesServers(s *discovery.Service) bool {
 	g := h.Gateway
 	isInCluster := g.Kind == discovery.GatewayTunnel || g.Kind == discovery.GatewayNodePort
 	isServer := KindOf(s, g) == pathhealth.External
+	// Only GatewayUnknown is below GatewayUp. It passes if the checks of other gateways are evidence for it.
 	passes := h.Health <= locality.GatewayUp && h.Evidence != pathhealth.NoEvidence
 	needsServers := isInCluster || isServer || g.Check == discovery.CheckHTTP
 	return passes && needsServers

@@ -67,6 +67,7 @@ func New(c Config) *Store {
 	if c.Limits == (part.Limits{}) {
 		c.Limits = DefaultLimits()
 	}
+	// The table caches one unpacked entry for every memoryPerEntry bytes of the memory limit.
 	c.Table.LimitEntries(c.Limits.Memory / memoryPerEntry)
 
 	if c.Joined == nil {
@@ -109,7 +110,8 @@ func (s *Store) Retirements() (out []*part.Head) {
 		}
 	}
 
-	// Apart from the steps that retirements add, epochs follow the clock.
+	// An epoch follows the Unix time in milliseconds, and each retirement adds RetireStep. The modulo removes
+	// these steps, so that the epochs of different clusters compare by time.
 	slices.SortFunc(out, func(a, b *part.Head) int {
 		return cmp.Or(cmp.Compare(b.Epoch%RetireStep, a.Epoch%RetireStep), strings.Compare(a.Cluster, b.Cluster))
 	})
@@ -153,7 +155,7 @@ func (s *Store) Forgotten() (out []string) {
 	return out
 }
 
-// MarkSeen records that a cluster was just seen.
+// MarkSeen records a sign of life from a known cluster, such as a heartbeat or a new version, for [Store.Heard].
 func (s *Store) MarkSeen(cluster string) {
 	if c, ok := s.clusters.Load(cluster); ok && c.state.Load().head != nil {
 		c.lastSeen.Store(new(time.Now()))
