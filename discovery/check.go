@@ -26,9 +26,9 @@ var checkNames = map[Check]string{0: "tcp", CheckTCP: "tcp", CheckTLS: "tls", Ch
 // String is the check's name in records, metrics and the API.
 func (c Check) String() string { return cmp.Or(checkNames[c], "unknown") }
 
-// CheckPort returns the port at which the gateway gets its own kind of check, g.Check, on behalf of a service. That is
-// its port for the first TCP port that it forwards, preferably not one for metrics, or else g.Port. 0 means that there
-// is nothing to connect to. s is nil for a gateway without a service.
+// CheckPort returns the gateway's port at which g.Check is run for a service: the one that forwards to the service's
+// first TCP port, preferably not one for metrics. Without such a port, or if s is nil, it is g.Port. 0 means that
+// there is nothing to connect to.
 func (g *Gateway) CheckPort(s *Service) uint16 {
 	if s == nil {
 		return g.Port
@@ -89,8 +89,8 @@ func (g *Gateway) appendPortChecks(checks []PortCheck, ports []Port) []PortCheck
 	}
 	hasWebPort := slices.ContainsFunc(ports, func(p Port) bool { return p.isWeb() })
 
-	// TCP ports come first, because no others can be checked. Those share the check of a TCP port with the same
-	// number, or else that of the whole address.
+	// Only TCP ports can be checked, so the first pass adds those. In the second, each other port shares the check of
+	// a TCP port with the same number, or else takes the state of the whole address (allPorts).
 	for _, isTCP := range []bool{true, false} {
 		for i := range ports {
 			p := &ports[i]

@@ -52,7 +52,8 @@ func portsAt(a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
 	return all
 }
 
-// FormatTaken returns Viewer.Taken for a list of conflicts, truncated to MaxTaken.
+// FormatTaken returns Viewer.Taken for a list of conflicts, truncated to MaxTaken. It omits the Common ones: an
+// address that both clusters list for the same service may be a shared load balancer.
 func FormatTaken(conflicts []Conflict) string {
 	var words []string
 	for _, c := range conflicts {

@@ -73,7 +73,7 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 	explainPlaintext(&ex.routes[cluster], o.Verdict, &x)
 	ex.decision.explainFamilies(cluster, o.lacksFamily, &x)
 
-	// The line quotes the rule without the list of allowed clients.
+	// Why, the one-line summary, quotes the rule before explainAllowedClients adds the list of clients to it.
 	tunnelHops, via := describeTunnelHops(&ex.paths[cluster], &ex.routes[cluster])
 	x.Via = via
 	x.Why = formatLine(c, o.Verdict, &ex.routes[cluster], tunnelHops, &x)
@@ -89,6 +89,9 @@ type outcome struct {
 	lacksVirtualIP bool   // it is out because clients have no virtual IP at which to enter the tunnel
 }
 
+// outcomeOf starts from the plan that clients really follow, which may cover only their IP family. A cluster that is
+// out there, but not in the plan for both families (All), lacks that family. If the clients use the tunnel,
+// explainTunnel has set ex.traffic, which has the last word.
 func (ex *explainer) outcomeOf(cluster int) outcome {
 	if ex.lacksVirtualIP(cluster) {
 		return noVirtualIPOutcome()

@@ -30,7 +30,9 @@ func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) 
 	return hops, via
 }
 
-// lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP for it.
+// lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP.
+// That applies to a selected cluster, and to a standby too while DNS sends the clients elsewhere (bypassesTunnel).
+// It never applies to a viewer outside the local cluster (isElsewhere), whose virtual IPs are unknown.
 func (ex *explainer) lacksVirtualIP(cluster int) bool {
 	d := ex.decision
 	verdict := d.All.Verdicts[cluster]

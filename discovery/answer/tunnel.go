@@ -17,8 +17,8 @@ func (d *Decision) Tunnelled() bool {
 	return slices.ContainsFunc(d.Routes, func(r Route) bool { return r.Reach == locality.ByTunnel })
 }
 
-// tunnelDecides reports whether the local tunnel selects the cluster for all clients. It connects in either family,
-// whichever the client has used.
+// tunnelDecides reports whether the local tunnel, and not DNS, selects the cluster for all clients. The tunnel
+// connects in either IP family, so a cluster need not have the clients' primary family (primaryV6).
 func (d *Decision) tunnelDecides() bool {
 	if d.Tunnelled() && !d.HasVirtualIP() {
 		return true // the virtual IP is being created, or is in a remote cluster, so its families are unknown
@@ -33,18 +33,19 @@ func (d *Decision) tunnelDecides() bool {
 	if d.directCluster == noCluster {
 		return true
 	}
-	// Clients that are sent to the local Service bypass the tunnel.
+	// directCluster is the local cluster, which clients reach without the tunnel if a plan selects it.
 	return !d.All.Verdicts[d.directCluster].In && !primary.Verdicts[d.directCluster].In
 }
 
-// bypassesTunnel reports whether other clusters get the clients of selected ones behind the tunnel, for lack of a virtual IP.
+// bypassesTunnel reports whether DNS sends clients elsewhere while they lack a virtual IP to enter the tunnel: the
+// plan All gives a share to clusters that they cannot reach (lostShare), and other clusters can take it.
 func (d *Decision) bypassesTunnel() bool {
 	return d.awaitsVirtual && d.lostShare(d.primaryV6) > 0 && !d.familyPlan(d.primaryV6).Empty()
 }
 
 // Behind returns the exports that the virtual IP of a key may route to, or nil. For a service's own key, it omits the
-// local cluster unless includesLocal holds. The entry is stable while the service is unchanged, so decisions about it
-// stay cached.
+// local cluster, except with `virtualIPs: always` or routing per request. The entry is stable while the service is
+// unchanged, so decisions about it stay cached.
 func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 	viewer := d.source.Viewer()
 	if viewer == nil {

@@ -53,7 +53,8 @@ func standingOf(v, nearest *locality.Verdict) standing {
 		return standing{priority: v.Priority, share: float64(v.Weight)}
 	}
 
-	// The share is converted to a weight, so that it compares with that of such a standby.
+	// Such a standby may have the same priority as the selected clusters, so their shares (0 to 1) are scaled to its
+	// unit: nearest keeps its own Weight, and a cluster with half of nearest's Share gets half of that.
 	return standing{priority: nearest.Priority, share: v.Share / nearest.Share * float64(nearest.Weight)}
 }
 
@@ -74,8 +75,8 @@ func assignWeights(targets []srvTarget) {
 			sum = min(totals[t.priority], maxStandbyWeight)
 		}
 
-		// Rounding two halves up would make their sum overflow 16 bits. No weight becomes 0, which means "a very small
-		// chance of being selected" (RFC 2782).
+		// The targets of a priority divide sum by share, rounded down so that their weights add up within 16 bits.
+		// No weight becomes 0, which means "a very small chance of being selected" (RFC 2782).
 		t.weight = uint16(max(1, sum*t.share/totals[t.priority]+roundingError))
 	}
 }
@@ -102,7 +103,8 @@ func stickTo(targets []srvTarget, name string) {
 	}
 }
 
-// sortTargets orders targets by priority, and then by their weighted shuffle.
+// sortTargets orders targets by priority, and shuffles those of one priority: srv.go draws each order at random, so
+// that a target comes first in proportion to its share.
 func sortTargets(targets []srvTarget) {
 	slices.SortFunc(targets, func(x, y srvTarget) int {
 		return cmp.Or(cmp.Compare(x.priority, y.priority), cmp.Compare(x.order, y.order))

@@ -9,6 +9,9 @@ import (
 
 // The tunnel carries connections between clusters over mutual TLS. Clients enter it at a virtual IP: an address in
 // their own cluster that stands for one service.
+//
+// A [Class] names two paths. Its Entry is what the export offers to other networks: Gateway or Tunnel. Its Kind is
+// what the viewer's clients take: Local, Direct (to endpoints on a shared network), the Entry, or None.
 
 // tunnelPath returns the path over the hops to a remote tunnel. Clients can take it only if they have a virtual IP.
 func (v *View) tunnelPath(key discovery.Key, hops []Hop) Path {
@@ -78,8 +81,8 @@ func (v *View) Forwarding(export discovery.Candidate, reach locality.Reach, pinn
 	c := v.Classify(export)
 	s := export.Service
 
-	// The tunnel still listens for a service that has moved to a gateway. Connecting to an address that the service's
-	// owner has chosen would bypass the client's egress policy.
+	// The local tunnel may still get connections for a service that has moved to a gateway. If the service's owner
+	// chose the gateway's address, forwarding there would let clients bypass their own egress policy.
 	isUnsafe := v.viewer.RequireTunnel && reach == locality.ByGateway && slices.ContainsFunc(s.Gateways, isTenantChosen)
 
 	switch {

@@ -37,14 +37,15 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 		return nil, Old, err
 	}
 
-	// The store tracks the retirement even of a cluster that the import rules deny, because it could use the tunnel.
+	// Of a cluster that the import rules deny, the store keeps only a retirement, because the cluster could still use
+	// the tunnel. A denied head thus matters only if it may undo a stored retirement: see undoesRetirement below.
 	isDenied := s.denies(unverified)
 	if isDenied && !s.Retired(unverified.Cluster) {
 		s.Refused(unverified.Cluster, part.ErrDenied)
 		return nil, Old, nil
 	}
 
-	// Entries are never removed, so only a verified head may create one.
+	// ensureCluster adds the name to the store for good, so the head is verified first.
 	h, err := part.Verify(s.Identity, unverified, a.Head)
 	if err != nil {
 		return nil, Old, err
@@ -136,8 +137,8 @@ func (s *Store) isDuplicate(unverified *wire.Head) bool {
 	return bytes.Equal(unverified.Root, stored.Root) && unverified.Heartbeat <= stored.Heartbeat
 }
 
-// isNewer reports whether a head should replace the stored or forgotten head of a locked cluster. It returns an error
-// if the head contradicts the stored one.
+// isNewer reports whether a head should replace the stored head of a locked cluster. If the cluster was dropped as
+// unreachable, its last head (forgotten) counts instead. It returns an error if the head contradicts the stored one.
 func (s *Store) isNewer(current *state, h *part.Head) (bool, error) {
 	if err := s.checkConflict(current, h); err != nil {
 		return false, err
