@@ -20,8 +20,9 @@ const familyReason = "no_ip_family"
 // explainFamilies adds to a cluster's explanation what its IP families change. isLeftOut says that the cluster is out
 // only because it lacks the primary family.
 func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
-	// The secondary family is withheld if it has a plan, but chooseFamilies gave it no answers. It fails over if
-	// failed checks have moved its answers, and this cluster takes over if it is in those answers.
+	// familyPlan is where a family could send clients, and Plan is what its queries get. The secondary family is
+	// withheld if only Plan is empty. It fails over if failed checks have moved its answers, and this cluster takes
+	// over if it is in those answers.
 	secondary := !d.primaryV6
 	isWithheld := d.Plan(secondary).Empty() && !d.familyPlan(secondary).Empty()
 	failsOver := !d.tunnelDecides() && d.failsOver(secondary)
@@ -50,7 +51,8 @@ func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
 	}
 }
 
-// missingFamily returns the family that keeps a selected cluster from getting its share.
+// missingFamily returns a family that clients use, in which a selected cluster has no usable address. For a cluster
+// behind the tunnel, the addresses that count are the service's virtual IPs.
 func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
 	if !d.All.Verdicts[cluster].In || d.tunnelDecides() {
 		return false, false

@@ -15,6 +15,9 @@ import (
 //
 // So one family, the primary, decides where clients go, and the name resolves in the secondary family only if all
 // selected clusters have it. chooseFamilies lists the exceptions, and README.md has the exact rules.
+//
+// Clients have one family, or both (HaveBoth, also assumed if unknown), or are Mixed: some have only IPv4, and others
+// only IPv6. If tunnelDecides, the clusters' families do not matter: the local tunnel connects to them in either.
 
 // A Decision has its plans in three stages:
 //
@@ -54,7 +57,8 @@ func (d *Decision) Targets() *locality.Plan {
 	return d.effectivePlan()
 }
 
-// effectivePlan returns All, less the clusters that lack the family in which clients connect, or a virtual IP.
+// effectivePlan returns the plan that clients follow: the primary family's, or All if no single family decides. The
+// former omits clusters that lack that family, and those behind the tunnel while the service awaits its virtual IP.
 func (d *Decision) effectivePlan() *locality.Plan {
 	primary := d.familyPlan(d.primaryV6)
 	if d.bypassesTunnel() {
@@ -189,6 +193,7 @@ func (d *Decision) failsOver(v6 bool) bool {
 		}
 	}
 
-	// Most clients follow the AAAA records, although IPv4 works. They must not all move to a canary or a standby.
+	// Most clients follow the AAAA records, although IPv4 works. They must not all move to a canary or a standby,
+	// so IPv6 fails over only if the remaining clusters already have half of the traffic.
 	return !v6 || 1-lost >= minTakeoverShare
 }

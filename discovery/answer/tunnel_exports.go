@@ -41,7 +41,8 @@ func (d *Decider) Exports(t serving.Target) *serving.Exports {
 	return exports
 }
 
-// entryOf returns the part of a service that a target names, or nil.
+// entryOf returns what a target names, or nil: one endpoint of a headless service (a member), one cluster's export, an
+// Istio subset, or the whole service. The entries of the first two have the keys of their own virtual IPs.
 func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
 	switch {
 	case t.Member != "":
@@ -78,8 +79,8 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 			exports.Listening = append(exports.Listening, serving.Port{Number: p.Port, Protocol: p.Protocol})
 		}
 	}
-	whole := d.source.Table.Lookup(e.Candidates[0].Service.Key()) // e may be only a part of the service
-	if host, _, _ := SplitKey(e.Key); host == "" && s.perRequest(whole) {
+	whole := d.source.Table.Lookup(e.Candidates[0].Service.Key())         // e may be only a part of the service
+	if host, _, _ := SplitKey(e.Key); host == "" && s.perRequest(whole) { // only the key of a member has a host
 		exports.PerRequest = httpPorts(whole)
 	}
 

@@ -43,7 +43,7 @@ func (d *Decision) findShares(in *inputs) (shares shareip.Shares) {
 	shares.IsAlways = in.viewer.VirtualIPs == discovery.VirtualIPsAlways
 	shares.HasAffinity = d.All.Affine()
 	for i, c := range in.candidates {
-		if i == d.directCluster {
+		if i == d.directCluster { // the local cluster, if clients reach it without the virtual IP
 			continue
 		}
 
@@ -81,7 +81,8 @@ func (d *Decision) actualShare(cluster int, candidates []locality.Candidate) flo
 }
 
 // shareBehindVirtualIP returns what a cluster gets through its share IP, plus its part of the connections to the
-// service's virtual IP.
+// service's virtual IP. That IP gets the answers of all clusters without a share IP, and divides them by address.
+// For example, if it gets 80% and the cluster has 1 of the 4 addresses behind it, the cluster's part is 20%.
 func (d *Decision) shareBehindVirtualIP(cluster int, plan *locality.Plan, candidates []locality.Candidate) float64 {
 	prefersIPv6 := d.clients.HaveBoth() && d.virtual.hasAddress(ipv6) && !d.Plan(ipv6).Empty()
 	v6 := prefersIPv6 || d.reportedFamily()

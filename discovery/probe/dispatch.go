@@ -67,8 +67,8 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: max(probe.timeout, p.health.Timeout)})
 	}
 
-	// The pause after a batch is shorter with fewer targets, unless the rate limits are holding checks back.
-	// In that case the next check is already overdue.
+	// Rates.Total is the limit of checks per period. With fewer probes than that, the pause after a batch shrinks in
+	// proportion. It does not if the next check is overdue, which means that the rate limits are holding checks back.
 	gap := min(p.health.period()/batchesPerPeriod, maxBatchGap)
 	due := p.schedule.NextDue(now.Add(maxInterval))
 	if isWithinRates := due.After(now); isWithinRates {

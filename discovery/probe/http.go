@@ -20,7 +20,8 @@ import (
 const maxHeader = 64 << 10
 
 // checkHTTP sends a GET request and checks the status. It follows no redirect, uses no proxy and reads no body.
-// It returns the problem, or "", and its cause. It adds what else it learns to r.
+// It returns the problem, or "", and its cause. It also records in r the status, the certificates and any redirect
+// to HTTPS, by which a published host (a target with a ServerName) is judged: see visit.go.
 func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
 	u, err := url.ParseRequestURI(cmp.Or(t.Path, "/"))
 	if err != nil {
@@ -47,7 +48,7 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	mayNeedCertificate := t.Secure && t.ServerName != "" && client.isCertificateRequested
 	if err != nil {
 		if mayNeedCertificate && ctx.Err() == nil {
-			// If the error leaves that in doubt, completeVisit repeats the check with TLS 1.2.
+			// If it is unclear whether the missing certificate caused the error, completeVisit retries with TLS 1.2.
 			r.visit.needsCertificate, r.visit.isInDoubt = client.isRefusal(err)
 		}
 		if !r.visit.needsCertificate {

@@ -40,7 +40,8 @@ func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	}
 	joined := s.applyInBatches(update, previous.head, h)
 
-	// Give back the memory that deduplication and compression have saved. The stored part itself always counts.
+	// A cluster counts in memoryUsed with reserved minus saved, but at least with its stored part. The savings come
+	// from deduplication (Table.Saved) and compression (to.Saved), and replace those of the previous version.
 	storedBytes := to.Bytes - to.Saved
 	saved := min(s.Table.Saved(h.Cluster)+to.Saved, reserved-storedBytes)
 	s.memoryUsed.Add(int64(previous.savedBytes - saved))
@@ -56,8 +57,8 @@ func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	s.Joined(h.Cluster, joined)
 }
 
-// applyInBatches writes the update between two heads to the table, and returns the names for Config.Joined. The table
-// shows the old version until the last batch. from is nil for a new cluster.
+// applyInBatches writes the update between two heads to the table, and returns the cluster's new names that other
+// clusters already export. The table shows the old version until the last batch. from is nil for a new cluster.
 func (s *Store) applyInBatches(update discovery.Update, from, to *part.Head) (joined []string) {
 	var oldVersion discovery.Version
 	if from != nil {
