@@ -54,7 +54,8 @@ type GatewayHosts map[string][]netip.Addr
 type GatewayStates struct {
 	Clusters map[string]map[GatewayAddress]GatewayState
 	Hosts    map[string]GatewayHosts // by cluster
-	// Verdicts say whether the path to each cluster works as a whole. Nil: the watcher's release does not send them.
+	// Verdicts say whether the path to each cluster works as a whole. They also list the failed ports that do not fit
+	// into Clusters (see MaxChecked). Nil: the watcher's release does not send them.
 	Verdicts map[string]*pathhealth.Verdict
 	// Virtual are the virtual IPs of services. Nil: the watcher does not know them yet.
 	Virtual map[Key][]netip.Addr
@@ -81,9 +82,8 @@ func NewGatewayStates(clusters map[string]map[GatewayAddress]GatewayState, hosts
 	return g
 }
 
-// Find returns the state that applies to a port, and the key under which All has
-// it: that of the port, or else that of its address. Pass port 0 for a service without TCP ports,
-// which can't be checked.
+// Find returns the state that applies to a port, and its key: the port if that has a state of its own, or else its
+// WholeAddress. Pass port 0 for a service without TCP ports, which can't be checked.
 func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress, GatewayState) {
 	at = at.Plain()
 	isCheckDisabled := at.Check == CheckNone && at.Port() != allPorts

@@ -65,7 +65,8 @@ type Decision struct {
 	primaryV6        bool             // IPv6 is the family that decides where clients go
 	answer4, answer6 *locality.Plan   // the plans for A and AAAA queries
 
-	// Virtual IPs: see virtual.go and virtual_shares.go.
+	// A virtual IP is a local address that forwards to the service's clusters (virtual.go). kube-proxy knows no
+	// weights, so a weighted cluster may get a virtual IP of its own, its share IP (virtual_shares.go).
 	virtual       Route          // to the virtual IP, in the families in which clients get it
 	directCluster int            // the local cluster if clients reach it without the virtual IP, or noCluster
 	shares        shareip.Shares // how the clusters behind the virtual IP should divide its connections

@@ -35,7 +35,8 @@ const (
 	// repeatsPerSecond limits how often names that resolve are looked up again. Each lookup is two queries.
 	repeatsPerSecond = 50
 	// maxRepeatRound limits the mean time between two lookups of a name, even above repeatsPerSecond, because its old
-	// address may accept connections for a new owner. It also lets keepRecent outlast one wrong NXDOMAIN.
+	// address may accept connections for a new owner. It also lets an address, which expires after keepRecent,
+	// outlast one wrong NXDOMAIN.
 	maxRepeatRound = 2 * time.Minute
 	// lookupsPerSecond limits all lookups, including those of new and failing names.
 	// AWS's resolver takes 1,024 packets a second from a node.
@@ -189,7 +190,11 @@ func newLookupLimiter(purpose string) *rate.Limiter {
 	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
 }
 
-// scheduleLookupLocked sets when a name is looked up again: in the next round or, if there are many names, later.
+// scheduleLookupLocked sets when a name is looked up again: in the next round or, if there are many names, after the
+// time that all names take at repeatsPerSecond, ±50 %. For 1,000 names, that is 10 to 30 s.
+//
+// A name is moving if its latest answer lacks some of its recent addresses (returnedAt). An answer with fullAnswer
+// addresses or more does not show that, because large load balancers return only some of theirs at a time.
 func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
 	h.due = time.Time{}
 

@@ -54,7 +54,8 @@ func newTLSClient(conn net.Conn, t Target) *tlsClient {
 // provenChain returns the server's certificates if it has shown that it has their key. Anyone can replay the certificates alone.
 func (c *tlsClient) provenChain() []*x509.Certificate {
 	state := c.ConnectionState()
-	// Up to TLS 1.2, a server can skip the signed key exchange and still request a certificate. It then has named no curve.
+	// The handshake may have failed only for lack of a client certificate. Then the signed key exchange is the proof.
+	// Up to TLS 1.2, a server can skip that and still request a certificate, which leaves CurveID at 0.
 	hasSigned := c.isCertificateRequested && state.CurveID != 0
 	if !state.HandshakeComplete && !hasSigned {
 		return nil
@@ -68,8 +69,9 @@ var refusalAlerts = []tls.AlertError{40, 42, 46, 48, 49, 116}
 
 // isRefusal reports whether an error, after the request for a client certificate, means that the server requires one.
 //
-// In TLS 1.3 the client's handshake ends before the server has judged it. So a server that refuses without an alert looks like one
-// for which the certificate is optional, and whose backend is dead. That is in doubt, and a handshake of TLS 1.2 tells them apart.
+// In TLS 1.3 the client's handshake ends before the server has judged it. So a server that closes without an alert may
+// require a certificate, or just have a dead backend. Then isInDoubt is true, and completeVisit repeats the check with
+// TLS 1.2, where a refusal fails the handshake itself.
 func (c *tlsClient) isRefusal(err error) (isRefused, isInDoubt bool) {
 	state := c.ConnectionState()
 	opErr, isOpErr := errors.AsType[*net.OpError](err)

@@ -83,6 +83,7 @@ func (v *virtualIPs) isListed(addrs []netip.Addr) (listed, known bool) {
 	}
 
 	all := v.local.ImportSlices()
+	// A virtual IP is a Service that the watcher has created, under one of these two settings of watcher.yaml.
 	for _, setting := range []string{virtualSetting, mcsSetting} {
 		created := v.local.CreatedServices(setting)
 		if created == nil {

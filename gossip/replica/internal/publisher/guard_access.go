@@ -11,8 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
-// While the guard holds a lost service (guard.go), its name must keep resolving. But the tunnel authorizes connections
-// by the published record, so any access that the source has withdrawn must disappear from that record at once.
+// After a mass deletion, the guard holds the lost services: they stay published, so that their names keep resolving
+// (guard.go). But the tunnel authorizes connections by the published record, so any access that the source has
+// withdrawn must disappear from that record at once.
 
 // closedAddr is a link-local address that RFC 3927 reserves. Tunnels of all releases refuse to connect to it.
 var closedAddr = netip.MustParseAddr("169.254.0.0")
@@ -76,8 +77,12 @@ func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 
 // closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
-// it. It uses only fields that older tunnels obey. A tunnel connects to the first cluster IP, or to the endpoint that
-// a client names. DNS ignores the cluster IPs of external and headless services, and answers with their endpoints.
+// it. It uses only fields that older tunnels obey:
+//
+//   - A tunnel connects to the first cluster IP, so that becomes closedAddr.
+//   - A tunnel also connects to an endpoint that a client names, so the endpoints lose their host names.
+//   - DNS must not answer with closedAddr. For external and headless services it answers with the endpoints, so a
+//     ClusterIP service becomes external. If it lists no endpoints, its real cluster IPs take their place.
 func closeTunnel(s *wire.Service) {
 	if discovery.Kind(s.Kind) == discovery.KindClusterIP {
 		s.Kind = uint32(discovery.KindExternal)

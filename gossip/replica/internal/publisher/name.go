@@ -48,7 +48,7 @@ func (r rival) isCurrent(own *part.Head) bool {
 // cloneTTL is how long a cluster with another uid counts after peers last sent its head.
 const cloneTTL = time.Minute
 
-// Claim identifies the local cluster by the record that the source has read.
+// Claim tells the store the local cluster's uid and instance, from the record that the source has read.
 func (n *Name) Claim(c *discovery.Cluster) {
 	if n.Store.Local().UID != "" {
 		return // a cluster does not change its uid
@@ -110,7 +110,7 @@ func (n *Name) takenByClone() error {
 	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), retireFlag, n.UIDLost)}
 }
 
-// Holder returns the latest head of the cluster that has our name, or nil if no other has it.
+// Holder returns the latest head of the rival that has taken our name, or nil if none has.
 func (n *Name) Holder() *part.Head {
 	if taken, ok := errors.AsType[*TakenError](n.Taken()); ok {
 		return taken.Head

@@ -9,8 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 )
 
-// Twins are clusters that declare the same name and uid. Each is an instance with a tenure, its claim to the name: the
-// epoch in which it took the name. The older claim is the better one, unless a retirement has ended it.
+// Twins are clusters that declare the same name and uid. They differ in their instance: the uid that each would have
+// if it declared none. An instance's tenure, or claim, is the epoch in which it took the name. The older claim is the
+// better one, unless a retirement (`isthmus retire`) has ended it.
 //
 // The twin with the better claim publishes, and keeps its epoch above the other's. The other one takes over only while
 // the first sends no heartbeats.
@@ -80,7 +81,7 @@ func (n *Name) takenByTwin() error {
 }
 
 // Tenure returns the local cluster's claim to its name, which must be stored: a cluster that returns after an outage
-// finds only its twin's head. Before Claim, it returns what was restored.
+// finds only its twin's head. Until [Name.Claim] has set the local uid, it returns what RestoreTenure was given.
 func (n *Name) Tenure() store.Tenure {
 	local := n.Store.Local()
 	h := n.head()

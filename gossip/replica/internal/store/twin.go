@@ -14,7 +14,8 @@ import (
 // Their heads differ in the instance: the uid that a cluster would have if it declared none. Epochs still order all
 // their versions, and tenures decide which twin may publish.
 //
-// Epochs follow the clock, but a retirement adds RetireStep, so the distance between two epochs reveals one.
+// Epochs follow the Unix time in milliseconds, and each retirement adds RetireStep, which equals 34 years. So two
+// epochs that are more than half a step apart reveal a retirement.
 
 // Tenure is an instance's claim to its cluster's name.
 type Tenure struct {
@@ -45,6 +46,7 @@ func (t Tenure) Precedes(other Tenure) bool {
 // that: t may have begun after a retirement of which its cluster did not know. So t must also be earlier by the clock,
 // which is what remains of an epoch without the RetireSteps.
 func (t Tenure) WasHandedTo(other Tenure) bool {
+	// The remainder is the time from t to other. If that is negative, it wraps around into the step's upper half.
 	isEarlierByClock := (other.Since-t.Since)%RetireStep < RetireStep/2
 	return t.Since != 0 && RetirementBetween(t.Since, other.Since) && isEarlierByClock
 }
