@@ -228,7 +228,11 @@ func (f *findings) checkPublishing() {
 			"or `isthmus failover disable --all-routed` here"
 		f.add(finding.NotPublishing, f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
 	case f.NameTaken:
-		remedy := "to give the name to this cluster, run `isthmus retire " + f.Cluster + "` with this cluster's context. " +
+		target := "this cluster's context"
+		if !f.state.Installed.HasKubernetes() {
+			target = "-c and this watcher's configuration file"
+		}
+		remedy := "to give the name to this cluster, run `isthmus retire " + f.Cluster + "` with " + target + ". " +
 			`See "Replace a cluster" in docs/operation.md`
 		f.add(finding.NotPublishing, f.Cluster, remedy, "nothing is published: %s", f.Problem)
 	case f.Problem != "":

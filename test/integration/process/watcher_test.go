@@ -92,6 +92,7 @@ func TestRebuiltWhileCutOff(t *testing.T) {
 	wait.Within(t, waitTimeout, func(try wait.Try) { require.Zero(try, east.Metric("isthmus_watcher_leading")) })
 	r := cluster.Run(t, waitTimeout, "status", "--addr", "http://"+east.HTTP)
 	require.Contains(t, r.Stdout, "if that cluster is permanently gone, run `isthmus retire east -c "+east.ConfigFile()+"`")
+	require.Contains(t, r.Stdout, "with -c and this watcher's configuration file", "there is no context without Kubernetes")
 	r = cluster.Run(t, waitTimeout, "retire", "east", "-c", east.ConfigFile(), "--yes")
 	require.Zero(t, r.Code, r.Stderr)
 	west.Answers("rebuilt.fresh.global.", "A", east.Gateway)
