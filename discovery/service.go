@@ -10,7 +10,7 @@ import (
 
 // Service is one cluster's record of one service that it exports.
 type Service struct {
-	// The service inside its own cluster.
+	// The service inside the exporting cluster.
 
 	Namespace, Name string // DNS labels, lower case
 	Ports           []Port

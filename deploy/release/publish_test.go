@@ -58,7 +58,7 @@ func TestPublishNeedsTag(t *testing.T) {
 }
 
 // enterPublisherHome changes to a new directory, and puts the programs of publish into PATH. If the test runs as root, skopeo and
-// helm run as nobody. They get none of the user's settings and logins.
+// helm run without root. They get none of the user's settings and logins.
 func enterPublisherHome(t *testing.T) {
 	skopeo := need.Program(t, "skopeo")
 	helm := filepath.Join(need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools"), "helm")

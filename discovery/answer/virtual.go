@@ -70,7 +70,7 @@ func (d *Decision) setVirtual(s *state, in *inputs) {
 }
 
 // includesLocal reports whether the virtual IP of a service also stands for the local cluster.
-// It does with `virtualIPs: always`, and with per-request routing once the virtual IP leads to the tunnel.
+// It does with `virtualIPs: always`, and with per-request routing once the virtual IP forwards to the tunnel.
 func (s *state) includesLocal(e *discovery.Entry) bool {
 	if s.viewer.VirtualIPs == discovery.VirtualIPsAlways {
 		return true

@@ -27,7 +27,7 @@ func (v *View) verdictOf(cluster string) *pathhealth.Verdict {
 }
 
 // healthPath returns the group of addresses that a verdict judges together: the hop's kind of gateway and IP family.
-// Package pathhealth calls that group a path. It is not this package's [Path], which leads to one export.
+// Package pathhealth calls that group a path. It is not this package's [Path], which routes to one export.
 func (h *Hop) healthPath(s *discovery.Service) pathhealth.Path {
 	return pathhealth.PathOf(KindOf(s, h.Gateway), h.Addr)
 }

@@ -118,7 +118,7 @@ func (v *View) isAllowedGateway(c *discovery.Cluster, addr netip.Addr) bool {
 func (v *View) dropConflicting(
 	c *discovery.Cluster, service *discovery.Service, hops []Hop, whyNone locality.Reach,
 ) ([]Hop, locality.Reach) {
-	// Conflicts are known only for clients in the watchers' own cluster.
+	// Conflicts are known only for clients in the local cluster.
 	if len(v.live.Taken) == 0 || v.viewer.Cluster != v.live.Cluster || c.Name == v.viewer.Cluster {
 		return hops, whyNone
 	}

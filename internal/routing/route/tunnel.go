@@ -8,7 +8,7 @@ import (
 )
 
 // The tunnel carries connections between clusters over mutual TLS. Clients enter it at a virtual IP: an address in
-// their own cluster that stands for one service.
+// the local cluster that stands for one service.
 //
 // A [Class] names two paths. Its Entry is what the export offers to other networks: Gateway or Tunnel. Its Kind is
 // what the viewer's clients take: Local, Direct (to endpoints on a shared network), the Entry, or None.

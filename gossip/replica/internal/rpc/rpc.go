@@ -242,7 +242,7 @@ func bound(timeout time.Duration) tap.ServerInHandle {
 // AliveHeader is set on the response to Heads for one cluster, if that cluster has sent a heartbeat lately.
 const AliveHeader = "isthmus-alive"
 
-// HolderHeader is set on the response to Heads for the watcher's own cluster, if the head is that of another cluster which has its name.
+// HolderHeader is set on the response to Heads for the local cluster, if the head is that of another cluster which has its name.
 const HolderHeader = "isthmus-holder"
 
 var errStopping = status.Error(codes.Unavailable, "watcher is stopping")

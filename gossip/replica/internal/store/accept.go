@@ -45,7 +45,7 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 		return nil, Old, nil
 	}
 
-	// ensureCluster adds the name to the store for good, so the head is verified first.
+	// ensureCluster adds the name to the store permanently, so the head is verified first.
 	h, err := part.Verify(s.Identity, unverified, a.Head)
 	if err != nil {
 		return nil, Old, err
