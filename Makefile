@@ -29,7 +29,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -vet=off
 
 # The tiers of test/README.md. A test's tier is that of its directory, unless its file has the build tag integration.
-PACKAGES = $(shell $(GO) list -e ./...)
+PACKAGES = $(shell $(GO) list -e -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 MODULE   = $(shell $(GO) list -m)
 UNIT_PACKAGES = $(filter-out $(addprefix $(MODULE)/test/,integration/% long/% clusters%),$(PACKAGES))
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build.* integration' $(filter-out $(BUILD)/,$(wildcard */))) \
@@ -72,10 +72,30 @@ demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
 copy: build
 	@mkdir -p $(BUILD); cmp -s $(BIN) $(BUILD)/isthmus || cp $(BIN) $(BUILD)/isthmus
 
-# Many tests wait for sockets and timers, so more run at once than there are cores, and the slowest start
-# first. Fuzz targets run their corpora.
-test: copy ## run the unit tests and the checks of the repository
-	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -p 6 -parallel 8 ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
+# The first make test spends most of its time compiling. So it leaves out debug information, and does not optimize large packages
+# in which the tests spend little time. If bin/isthmus exists, reusing its cached packages is faster.
+# The flags are in GOFLAGS, because tests that run go must find the same packages in the cache.
+UNOPTIMIZED := k8s.io sigs.k8s.io helm.sh go.opentelemetry.io go.uber.org \
+  $(addprefix github.com/,aws caddyserver expr-lang google/gnostic-models quic-go isthmus-dns/isthmus/cmd isthmus-dns/isthmus/internal/cli)
+ifeq ($(FULL)$(wildcard $(BIN)),)
+test: GOFLAGS += '-gcflags=all=-c=1 -dwarf=false' $(foreach prefix,$(UNOPTIMIZED),'-gcflags=$(prefix)/...=-N -l -c=1 -dwarf=false')
+TEST_BIN := $(BUILD)/unoptimized/isthmus
+else
+TEST_BIN := $(BIN)
+endif
+
+# Many tests wait for sockets and timers, so more run at once than there are cores. Fuzz targets run their corpora.
+UNIT_FLAGS = -p 6 -parallel 8 $(if $(FULL),,-short) $(if $(value RUN),-v -run '$(value RUN)')
+
+test: ## run the unit tests and the checks of the repository in short form; FULL=1 as in CI; PKG=./gossip and RUN=TestName select some
+ifdef PKG
+	$(GOTEST) $(UNIT_FLAGS) $(PKG)
+else
+	@echo 'Step 1 of 2: compiling Isthmus with CoreDNS and the Kubernetes client. The first time, this takes about 3 minutes on two cores.'
+	+@$(MAKE) --silent copy BIN=$(TEST_BIN)
+	@echo 'Step 2 of 2: compiling and running the $(if $(FULL),full,short) tests of $(words $(UNIT_PACKAGES)) packages, the slowest first.'
+	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
+endif
 
 clean: ## remove build output
 	rm -rf bin $(BUILD)
@@ -85,8 +105,10 @@ help: ## list the targets
 
 ##@ Before a commit
 
+# go list -export compiles the demo's binary without linking it.
 vet: ## type-check all code, tests included
 	$(GO) vet -tags integration ./...
+	$(GO) list -export -tags demo ./cmd/isthmus >/dev/null
 
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire

@@ -13,7 +13,7 @@ jobs:
   test:
     uses: ./.github/workflows/make.yaml
     with:
-      targets: test
+      targets: test FULL=1
       user: runner
   make:
     name: ${{ matrix.targets }}

@@ -9,7 +9,7 @@ jobs:
   test:
     uses: ./.github/workflows/make.yaml
     with:
-      targets: vuln test prerelease
+      targets: vuln test prerelease FULL=1
       timeout-minutes: 90
   publish:
     needs: test

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestDemoBuild checks that the binary of `make demo` compiles without the slowest dependencies.
+// TestDemoBuild checks that the binary of `make demo` lacks the slowest dependencies. `make vet` compiles it.
 func TestDemoBuild(t *testing.T) {
 	out, err := exec.Command("go", "list", "-tags", "demo", "-deps", module+"/cmd/isthmus").CombinedOutput()
 	require.NoError(t, err, string(out))
@@ -18,7 +18,4 @@ func TestDemoBuild(t *testing.T) {
 			require.False(t, strings.HasPrefix(strings.TrimSpace(dep)+"/", long+"/"), "the demo needs %s", dep)
 		}
 	}
-	// -export compiles without linking, and the result is cached. make page links it.
-	out, err = exec.Command("go", "list", "-export", "-tags", "demo", module+"/cmd/isthmus").CombinedOutput()
-	require.NoError(t, err, string(out))
 }
