@@ -15,23 +15,9 @@ import (
 
 // serveCommonPorts answers with a record for each common port that the name asks for.
 func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) {
-	// The target's addresses are drawn as for an A and an AAAA query.
-	plan4, plan6 := d.Plan(ipv4), d.Plan(ipv6)
-	random := q.random()
-	cluster4 := q.pickCluster(plan4, random)
-	cluster6 := q.pickCluster(plan6, random)
-	if cluster4 == noCluster && cluster6 == noCluster {
+	route, ok := q.drawServiceRoute(d)
+	if !ok {
 		return nil, q.emptyResult(d, anyCluster)
-	}
-
-	route := &answer.Route{Reach: locality.ByService}
-	if cluster4 != noCluster {
-		route.V4 = q.routeTo(d, cluster4, ipv4).V4
-		q.stale = plan4.Verdicts[cluster4].Stale
-	}
-	if cluster6 != noCluster {
-		route.V6 = q.routeTo(d, cluster6, ipv6).V6
-		q.stale = q.stale || plan6.Verdicts[cluster6].Stale
 	}
 
 	serviceName := string(d.Entry.Key) + "." + q.zone.origin
@@ -41,18 +27,40 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 
 	var targets []srvTarget
 	for _, p := range q.portsForType(n, route, d.Entry.Ports(), d.Entry.Candidates) {
-		// For HTTPS, portsForType has already matched the name and chosen a single port.
-		if q.qtype != dns.TypeHTTPS && !n.matchesPort(p) {
+		if !q.asksForPort(&n, p) {
 			continue
 		}
 		if port := commonPort(d, &p); port != 0 && !containsPort(targets, port) {
-			targets = append(targets, srvTarget{name: serviceName, route: route, port: port, weight: equalWeight})
+			targets = append(targets, srvTarget{preference: equalPreference(0), name: serviceName, route: route, port: port})
 		}
 	}
 	if len(targets) == 0 {
 		return nil, resultNoData
 	}
 	return q.targetReply(targets), resultAnswer
+}
+
+// drawServiceRoute draws the addresses of the service's name, as an A and an AAAA query would. ok is false if no cluster
+// is selected in either IP family.
+func (q *query) drawServiceRoute(d *answer.Decision) (_ *answer.Route, ok bool) {
+	plan4, plan6 := d.Plan(ipv4), d.Plan(ipv6)
+	random := q.random()
+	cluster4 := q.pickCluster(plan4, random)
+	cluster6 := q.pickCluster(plan6, random)
+	if cluster4 == noCluster && cluster6 == noCluster {
+		return nil, false
+	}
+
+	route := &answer.Route{Reach: locality.ByService}
+	if cluster4 != noCluster {
+		route.V4 = q.routeTo(d, cluster4, ipv4).V4
+		q.usesStaleCluster = plan4.Verdicts[cluster4].Stale
+	}
+	if cluster6 != noCluster {
+		route.V6 = q.routeTo(d, cluster6, ipv6).V6
+		q.usesStaleCluster = q.usesStaleCluster || plan6.Verdicts[cluster6].Stale
+	}
+	return route, true
 }
 
 // commonPort returns the number by which clients reach a port in all selected clusters and both IP families. It is 0 if

@@ -61,7 +61,7 @@ func (q *query) serveMCS(table *discovery.Table, relative string) (*dns.Msg, res
 
 	d := q.decider.Decide(entry)
 	q.decision = d
-	q.chosen = anyCluster
+	q.chosenCluster = anyCluster
 	return q.serveMCSName(d, n, headless)
 }
 
@@ -124,7 +124,7 @@ func (q *query) serveMCSPort(d *answer.Decision, n name, headless bool) (*dns.Ms
 		plain := *q
 		plain.zone = q.zone.targetZone
 		m, res = plain.serveTargets(d, anyCluster, n)
-		q.stale = plain.stale
+		q.usesStaleCluster = plain.usesStaleCluster
 		q.cause = plain.cause
 	}
 	return m, res

@@ -43,18 +43,19 @@ func (q *query) setMetadata(ctx context.Context, res result) {
 		return
 	}
 
-	*o = outcome{zone: q.zone.origin, result: resultNames[res], stale: strconv.FormatBool(q.stale || q.link.Stale())}
+	isStale := q.usesStaleCluster || q.link.Stale()
+	*o = outcome{zone: q.zone.origin, result: resultNames[res], stale: strconv.FormatBool(isStale)}
 	if q.decision == nil {
 		return
 	}
 
 	o.service = string(q.decision.Entry.Key)
-	if q.chosen == anyCluster {
+	if q.chosenCluster == anyCluster {
 		return // an SRV answer names several clusters
 	}
 
-	o.cluster = q.decision.Entry.Candidates[q.chosen].Cluster
-	if tier := q.decision.All.Verdicts[q.chosen].Tier; tier != locality.TierOut {
+	o.cluster = q.decision.Entry.Candidates[q.chosenCluster].Cluster
+	if tier := q.decision.All.Verdicts[q.chosenCluster].Tier; tier != locality.TierOut {
 		o.tier = tier.String()
 	}
 }

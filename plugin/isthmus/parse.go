@@ -53,7 +53,7 @@ type stanza struct {
 	origins  []string // the stanza's zones, in the order of the Corefile
 	mcs      []string // the zones of the mcs property, which need not be among origins
 
-	// What only the published property needs: see published.go.
+	// What only the published property needs: see parse_published.go.
 	writtenOrigins []string        // origins before the root zone is replaced by defaultZone
 	zoneFile       string          // "" for none
 	records        publish.Records // the contents of zoneFile

@@ -101,6 +101,11 @@ func (q *query) portsForType(
 	return ports
 }
 
+// asksForPort reports whether a port that portsForType has returned belongs in the answer for a name.
+func (q *query) asksForPort(n *name, p discovery.Port) bool {
+	return q.qtype == dns.TypeHTTPS || n.matchesPort(p) // bestHTTPSPort has already matched the name
+}
+
 // onlyUntranslatedPort returns the service's single port, or nil if it has several. An external service whose port
 // 80 forwards to 8080 on its endpoints lists both numbers for that one port. 80 is translated, and is left out.
 func onlyUntranslatedPort(ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {

@@ -2,13 +2,8 @@ package isthmus
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
 	"net"
 	"net/netip"
-	"os"
-	"strings"
 	"sync"
 
 	"github.com/coredns/coredns/plugin/metadata"
@@ -16,7 +11,6 @@ import (
 	"github.com/miekg/dns"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/authority"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
@@ -24,9 +18,6 @@ import (
 // With the property `published`, a stanza serves no services. It is the public, authoritative name server for published
 // hosts: the host names of Ingresses and the like, which several clusters serve. Package steer chooses their clusters,
 // and package authority builds the responses. This file connects both to CoreDNS.
-
-// maxZoneFile limits a zone file's bytes. It is ample for the 10,000 records that a zone may have.
-const maxZoneFile = 4 << 20
 
 // publishedServer is the handler of such a stanza. It faces the Internet, so it has neither the table nor a next plugin.
 type publishedServer struct {
@@ -105,49 +96,6 @@ func (p *publishedServer) CacheBypassZones() []string { return p.origins }
 
 // Answers tells `isthmus dns` that no query blocks, so that none needs a goroutine of its own.
 func (*publishedServer) Answers(string) bool { return true }
-
-// finishPublished validates a stanza with `published`, and reads its zone file.
-func (s *stanza) finishPublished(seen map[string]bool) error {
-	for _, name := range []string{"fallthrough", "mcs", "ttl", "locality"} {
-		if seen[name] {
-			return fmt.Errorf("%s has no effect with published, whose zones are set by publish in watcher.yaml: remove it", name)
-		}
-	}
-
-	s.link.isPublished = true
-	s.origins = s.writtenOrigins // here the root zone stands for all published zones
-	if s.zoneFile == "" {
-		return nil
-	}
-
-	if len(s.origins) != 1 || s.origins[0] == "." {
-		return errors.New("published with a zone file needs exactly one zone: name it in the server block")
-	}
-	return s.readZoneFile()
-}
-
-// readZoneFile reads the static records of the stanza's only zone.
-func (s *stanza) readZoneFile() error {
-	f, err := os.Open(s.zoneFile)
-	if err != nil {
-		return fmt.Errorf("published: %w: specify a readable zone file", err)
-	}
-	defer f.Close()
-
-	text, err := io.ReadAll(io.LimitReader(f, maxZoneFile+1))
-	if err != nil {
-		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
-	}
-	if len(text) > maxZoneFile {
-		return fmt.Errorf("published: %s: is larger than %d MiB", s.zoneFile, maxZoneFile>>20)
-	}
-
-	s.records, err = publish.ParseRecords(strings.TrimSuffix(s.origins[0], "."), string(text))
-	if err != nil {
-		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
-	}
-	return nil
-}
 
 // publishedRequests returns a counter for each result. Only a process with a name server registers them.
 var publishedRequests = sync.OnceValue(func() *[authority.Results]prometheus.Counter {

@@ -49,10 +49,10 @@ type query struct {
 	hasOwnVirtualIP bool
 
 	// What was found, for metadata and Extended DNS Errors.
-	stale    bool             // the answer points to a cluster without a recent heartbeat
-	decision *answer.Decision // nil unless the name belongs to a service
-	chosen   int              // the answer's cluster in decision, or anyCluster if there is no single one
-	cause    string           // why there are no records; "" for ordinary NODATA and NXDOMAIN
+	usesStaleCluster bool             // the answer points to a cluster without a recent heartbeat
+	decision         *answer.Decision // nil unless the name belongs to a service
+	chosenCluster    int              // the answer's cluster in decision, or anyCluster if there is no single one
+	cause            string           // why there are no records; "" for ordinary NODATA and NXDOMAIN
 }
 
 // resolve answers the query by the rules of its zone.
@@ -108,7 +108,7 @@ func (q *query) serveService(n name, entry *discovery.Entry) (*dns.Msg, result) 
 		d, cluster = q.narrowToCluster(entry, d, cluster, n.kind)
 	}
 	q.decision = d
-	q.chosen = cluster
+	q.chosenCluster = cluster
 
 	switch n.kind {
 	case nameService:
@@ -168,8 +168,8 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 
 	verdict := &plan.Verdicts[cluster]
 	q.decision = d
-	q.chosen = cluster
-	q.stale = verdict.Stale
+	q.chosenCluster = cluster
+	q.usesStaleCluster = verdict.Stale
 
 	route := &d.Routes[cluster]
 	if q.acceptsVirtualIP(isClusterNamed) {
@@ -188,20 +188,6 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	}
 	q.metrics.answers[verdict.Tier][reason].Inc()
 	return ips, resultAnswer
-}
-
-// emptyResult returns the result when a cluster has no address, or for anyCluster when none has. It is SERVFAIL, so
-// that the client retries, if an address is pending or the table is incomplete.
-func (q *query) emptyResult(d *answer.Decision, cluster int) result {
-	switch {
-	case d.Unresolved(cluster):
-		return q.fail(resultServFail, whyEmpty(d, cluster))
-	case cluster == anyCluster && d.All.Empty() && !q.link.Table().Complete():
-		return q.fail(resultServFail, causeIncomplete)
-	case cluster != anyCluster && d.Routes[cluster].Reach == locality.ByTunnel && !q.hasOwnVirtualIP:
-		return q.fail(resultNoData, causeSharedIP)
-	}
-	return q.fail(resultNoData, whyEmpty(d, cluster))
 }
 
 // serveOtherName answers a name in a plain zone that is neither the zone's own nor at or below SERVICE.NAMESPACE.

@@ -32,7 +32,7 @@ type registry struct {
 // corefile identifies one load of the Corefile.
 type corefile = caddy.Context
 
-// sharedLink is a link with the state that shares its lifetime.
+// sharedLink is a link that several stanzas may use, with the state that lives as long as it does.
 type sharedLink struct {
 	link
 	cfg     linkConfig

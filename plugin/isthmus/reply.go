@@ -1,97 +1,17 @@
 package isthmus
 
 import (
-	"net"
-	"slices"
-
-	"github.com/coredns/coredns/request"
 	"github.com/miekg/dns"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
-// This file builds the messages that the serve methods return, and fits them into the client's buffer.
+// This file builds the messages that the serve methods return. Each reply has records of its own, because
+// other plugins modify them. Only the bytes of addresses are not copied.
 
-const (
-	// maxInlineRecords is the number of records up to which a reply takes one allocation. Most load balancers have one
-	// to three addresses.
-	maxInlineRecords = 4
-	// maxRRSet limits the records of one answer. BIND accepts at most 100 of a type (max-records-per-type), and
-	// returns SERVFAIL beyond that.
-	maxRRSet = 100
-	// maxAdditional limits the addresses in the additional section. Clients query for missing ones.
-	maxAdditional = 512
-)
-
-// replyHead is the part of a reply before its records. Allocations dominate the cost of a query, so it shares one with
-// the records. Records are built for each reply, because other plugins modify them; only the address bytes are shared.
-type replyHead struct {
-	msg      dns.Msg
-	question [1]dns.Question
-}
-
-// inlineReply holds a message with its records, so that they take one allocation. Both type parameters are arrays.
-type inlineReply[RRs, Records any] struct {
-	replyHead
-	rrs     RRs     // backs the message's Answer and Extra
-	records Records // what the elements of Answer point to
-}
-
-// newReply allocates a reply with n answers. The caller fills in the returned records, and points Answer to them. Extra
-// has spare capacity for additional addresses and CoreDNS's OPT record.
-func newReply[R any](q *query, n int) (*dns.Msg, []R) {
-	var head *replyHead
-	var rrs []dns.RR
-	var records []R
-
-	// An array's length is a constant, so each size has its own case. rrs has space for the answers, for one
-	// additional address each if there are several, and for the OPT record.
-	switch {
-	case n == 1:
-		r := &inlineReply[[2]dns.RR, [1]R]{}
-		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
-	case n == 2:
-		r := &inlineReply[[5]dns.RR, [2]R]{}
-		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:]
-	case n <= maxInlineRecords:
-		r := &inlineReply[[2*maxInlineRecords + 1]dns.RR, [maxInlineRecords]R]{}
-		head, rrs, records = &r.replyHead, r.rrs[:], r.records[:n]
-	default:
-		head = &replyHead{}
-		rrs = make([]dns.RR, 2*n+1)
-		records = make([]R, n)
-	}
-
-	m := q.initReply(head)
-	m.Answer = rrs[:n:n]
-	m.Extra = rrs[n:n]
-	return m, records
-}
-
-// initReply fills in what all replies have in common.
-func (q *query) initReply(h *replyHead) *dns.Msg {
-	m := &h.msg
-	m.MsgHdr = dns.MsgHdr{
-		Id:               q.req.Id,
-		Response:         true,
-		Opcode:           q.req.Opcode,
-		Authoritative:    true,
-		RecursionDesired: q.req.RecursionDesired,
-		CheckingDisabled: q.req.CheckingDisabled,
-		// Without it, nslookup and host go on to the next name server, which does not know the zone.
-		RecursionAvailable: q.req.RecursionDesired,
-	}
-	h.question[0] = q.req.Question[0]
-	m.Question = h.question[:]
-	return m
-}
-
-// owner returns the query name in its original case, which some resolvers verify (draft-vixie-dnsext-dns0x20).
-func (q *query) owner() string { return q.req.Question[0].Name }
-
-func (q *query) header(rrtype uint16) dns.RR_Header {
-	return dns.RR_Header{Name: q.owner(), Rrtype: rrtype, Class: dns.ClassINET, Ttl: q.ttl}
-}
+// maxRRSet limits the records of one answer. BIND accepts at most 100 of a type (max-records-per-type), and returns
+// SERVFAIL beyond that.
+const maxRRSet = 100
 
 // addressReply answers A or AAAA with at least one address.
 func (q *query) addressReply(ips rotation) *dns.Msg {
@@ -176,65 +96,80 @@ func (q *query) serveTXT(lines func() [][]string) (*dns.Msg, result) {
 	return q.recordReply(rrs...)
 }
 
-// addAddresses adds a target's addresses to the additional section, all or none, because an RRset must be complete.
-// The capacity of buffer saves allocations for A records.
-func (q *query) addAddresses(m *dns.Msg, buffer []dns.A, name string, r *answer.Route) {
-	if len(m.Extra)+len(r.V4)+len(r.V6) > maxAdditional {
-		return
-	}
+// owner returns the query name in its original case, which some resolvers verify (draft-vixie-dnsext-dns0x20).
+func (q *query) owner() string { return q.req.Question[0].Name }
 
-	header := dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: q.ttl}
-	for _, ip := range r.V4 {
-		buffer = append(buffer, dns.A{Hdr: header, A: ip})
-		m.Extra = append(m.Extra, &buffer[len(buffer)-1])
-	}
-
-	header.Rrtype = dns.TypeAAAA
-	for _, ip := range r.V6 {
-		m.Extra = append(m.Extra, &dns.AAAA{Hdr: header, AAAA: ip})
-	}
+func (q *query) header(rrtype uint16) dns.RR_Header {
+	return dns.RR_Header{Name: q.owner(), Rrtype: rrtype, Class: dns.ClassINET, Ttl: q.ttl}
 }
 
-// trimAdditional drops the additional addresses if the reply exceeds the client's buffer. Otherwise CoreDNS would set
-// TC, and the client would retry over TCP for records that it may not need (RFC 2181 section 9).
-func trimAdditional(m *dns.Msg, w dns.ResponseWriter, r *dns.Msg) {
-	if len(m.Extra) == 0 {
-		return
-	}
-
-	state := request.Request{W: w, Req: r}
-	if compressedSize(m, r) > state.Size() {
-		m.Extra = slices.DeleteFunc(m.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeOPT })
-	}
+// replyHead is a message with the storage for its question.
+type replyHead struct {
+	msg      dns.Msg
+	question [1]dns.Question
 }
 
-// compressedSize estimates the bytes that the reply m to the request r takes on the wire.
-func compressedSize(m, r *dns.Msg) int {
-	const (
-		messageHeader  = 12
-		questionFields = 4                // type and class
-		namePointer    = 2                // an owner name after compression
-		recordHeader   = namePointer + 10 // with type, class, TTL and data length
-		srvFields      = 6                // priority, weight and port
-	)
-	nameSize := func(name string) int { return len(name) + 1 }
+// maxInlineRecords is the number of records up to which a reply takes one allocation. Most load balancers have one to
+// three addresses.
+const maxInlineRecords = 4
 
-	size := messageHeader + nameSize(m.Question[0].Name) + questionFields
-	if opt := r.IsEdns0(); opt != nil && m.IsEdns0() == nil {
-		size += dns.Len(opt) // CoreDNS adds the request's OPT record, with some of its options
+// newReply allocates a reply with n answers of type R. The caller fills in the returned records, and points Answer to
+// them. Extra has spare capacity for additional addresses and CoreDNS's OPT record.
+func newReply[R any](q *query, n int) (*dns.Msg, []R) {
+	var head *replyHead
+	var rrs []dns.RR // backs Answer and Extra
+	var records []R
+
+	// Allocations dominate the cost of a query, so a small reply is a single struct with arrays of a fitting size.
+	// rrs has space for the answers, for one additional address each if there are several, and for the OPT record.
+	switch {
+	case n == 1:
+		r := new(struct {
+			head    replyHead
+			rrs     [2]dns.RR
+			records [1]R
+		})
+		head, rrs, records = &r.head, r.rrs[:], r.records[:]
+	case n == 2:
+		r := new(struct {
+			head    replyHead
+			rrs     [5]dns.RR
+			records [2]R
+		})
+		head, rrs, records = &r.head, r.rrs[:], r.records[:]
+	case n <= maxInlineRecords:
+		r := new(struct {
+			head    replyHead
+			rrs     [2*maxInlineRecords + 1]dns.RR
+			records [maxInlineRecords]R
+		})
+		head, rrs, records = &r.head, r.rrs[:], r.records[:n]
+	default:
+		head = &replyHead{}
+		rrs = make([]dns.RR, 2*n+1)
+		records = make([]R, n)
 	}
 
-	for _, section := range [...][]dns.RR{m.Answer, m.Extra} {
-		for _, rr := range section {
-			switch rr := rr.(type) {
-			case *dns.A:
-				size += recordHeader + net.IPv4len
-			case *dns.SRV:
-				size += recordHeader + srvFields + nameSize(rr.Target)
-			default:
-				size += dns.Len(rr) - nameSize(rr.Header().Name) + namePointer
-			}
-		}
+	m := q.initReply(head)
+	m.Answer = rrs[:n:n]
+	m.Extra = rrs[n:n]
+	return m, records
+}
+
+// initReply fills in what all replies have in common.
+func (q *query) initReply(h *replyHead) *dns.Msg {
+	m := &h.msg
+	m.MsgHdr = dns.MsgHdr{
+		Id:               q.req.Id,
+		Response:         true,
+		Opcode:           q.req.Opcode,
+		Authoritative:    true,
+		RecursionDesired: q.req.RecursionDesired,
+		CheckingDisabled: q.req.CheckingDisabled,
+		// Without it, nslookup and host go on to the next name server, which does not know the zone.
+		RecursionAvailable: q.req.RecursionDesired,
 	}
-	return size
+	h.question[0] = q.req.Question[0]
+	m.Question = h.question[:]
+	return m
 }

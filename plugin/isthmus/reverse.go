@@ -10,7 +10,7 @@ import (
 )
 
 // A reverse zone maps the addresses of services, members and gateways back to their names. This file parses and answers
-// its queries, and reverse_index.go collects the names.
+// its queries, and reverse_build.go collects the names.
 
 // The reverse DNS domains (RFC 1035 section 3.5, RFC 3596 section 2.5).
 const (
@@ -105,7 +105,10 @@ func parseReverse(name string) netip.Prefix {
 			return netip.Prefix{}
 		}
 
-		addr[bits/8] |= byte(value) << (8 - format.labelBits - bits%8) // in IPv6, the high nibble comes first
+		// An IPv4 label fills a byte. IPv6 labels fill first its high nibble, then its low one.
+		byteIndex := bits / 8
+		freeBits := 8 - bits%8
+		addr[byteIndex] |= byte(value) << (freeBits - format.labelBits)
 		bits += format.labelBits
 	}
 

@@ -42,6 +42,9 @@ func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, 
 	return nil, q.fail(resultNoData, causeOutOfScope)
 }
 
+// isScoped reports whether serveScoped has limited the query to a topology zone or region.
+func (q *query) isScoped() bool { return q.scopePrefix != "" }
+
 // pinPrefix returns the labels that pin another name to this name's scope.
 func (n *name) pinPrefix() string {
 	level := labelZone

@@ -1,7 +1,6 @@
 package isthmus
 
 import (
-	"math/rand/v2"
 	"slices"
 
 	"github.com/miekg/dns"
@@ -11,96 +10,101 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// SRV, SVCB and HTTPS answers list all usable clusters of a service, each as the target CLUSTER.SERVICE.NAMESPACE.ZONE.
-// weights.go sets their priorities and weights.
+// SRV, SVCB and HTTPS answers list all usable clusters of a service, each as the target CLUSTER.SERVICE.NAMESPACE.ZONE:
+//
+//	_http._tcp.web.shop.global. SRV 0 65535  80 west.web.shop.global.   selected
+//	_http._tcp.web.shop.global. SRV 3     5 443 east.web.shop.global.   on standby
 
-// srvTarget is the target and port of a service in one cluster. It becomes an SRV, SVCB or HTTPS record.
-type srvTarget struct {
-	standing // its priority and share
-
-	name   string
-	route  *answer.Route // the addresses of name
-	port   uint16
-	weight uint16  // among the targets with the same priority
-	order  float64 // sort key among those targets, drawn by share
-}
-
-// serveTargets answers SRV, SVCB and HTTPS with the targets of a port in all clusters, or in one. The selected
-// clusters come first. Within a priority the order is a weighted shuffle, for clients that just take the first record.
-// With affinity, the client's cluster comes first. If n names no port, it asks for all.
+// serveTargets answers SRV, SVCB and HTTPS for the given cluster, which may be anyCluster. If n names no port, it asks
+// for all.
 func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	if q.qtype == dns.TypeHTTPS && !speaksHTTPS(d, cluster, n) {
 		return nil, resultNoData
 	}
 
-	// Behind the tunnel, a cluster can only be a target if it has a virtual IP of its own.
-	tunnelRoutes := q.perClusterRoutes(d)
-	if tunnelRoutes == nil && q.hasOnlyServiceAddress(d, cluster) {
-		return q.serveCommonPorts(d, n)
+	routes, canTargetClusters := q.routesForTargets(d, cluster)
+	if !canTargetClusters {
+		return q.serveCommonPorts(d, n) // the tunnel has one address for all clusters, so the target is the service
 	}
 
-	plan := d.All
+	plan := d.All // for both IP families
 	if cluster == anyCluster {
-		plan = d.Targets()
+		plan = d.Targets() // for the IP families that the clients have
 	}
-	nearest := nearestSelected(plan)
-	names := q.targetNames(d.Entry)
+	source := targetSource{candidates: d.Entry.Candidates, plan: plan, names: q.targetNames(d.Entry), routes: routes}
 
 	targets := make([]srvTarget, 0, 8) // a constant capacity keeps it on the stack
-	for i := range plan.Verdicts {
-		verdict := &plan.Verdicts[i]
-		if verdict.Tier == locality.TierOut || !isQueried(i, cluster) {
-			continue
-		}
-
-		target := srvTarget{standing: standingOf(verdict, nearest), name: names[i], route: &d.Routes[i]}
-		if tunnelRoutes != nil {
-			target.route = tunnelRoutes[i]
-		}
-		lacksOwnAddress := target.route.Reach == locality.ByTunnel
-		if len(target.name) > maxNameLength || lacksOwnAddress {
-			continue
-		}
-
-		before := len(targets)
-		ports := q.portsForType(n, target.route, d.Entry.Candidates[i].Service.Ports, d.Entry.Candidates[i:i+1])
-		targets = q.appendPorts(targets, target, ports, &n)
-		if verdict.Stale && len(targets) > before {
-			q.stale = true
-		}
-	}
+	targets = q.appendTargets(targets, &source, cluster, &n)
 	if len(targets) == 0 {
 		return nil, q.emptyResult(d, cluster)
 	}
 
 	assignWeights(targets)
 	if cluster == anyCluster && q.applyAffinity(plan) && !plan.Empty() {
-		stickTo(targets, names[plan.PickFor(q.affinityHash)])
+		clientsCluster := plan.PickFor(q.affinityHash)
+		giveAllWeightTo(targets, source.names[clientsCluster])
 	}
 	sortTargets(targets)
 	if q.qtype != dns.TypeSRV {
-		spreadFirstPriority(targets)
+		encodeOrderAsPriorities(targets) // SVCB and HTTPS records have no weights
 	}
 	return q.targetReply(targets[:min(len(targets), maxRRSet)]), resultAnswer
+}
+
+// srvTarget is the content of one SRV, SVCB or HTTPS record.
+type srvTarget struct {
+	preference // the record's priority and weight
+
+	name  string
+	route *answer.Route // the addresses of name
+	port  uint16
+}
+
+// targetSource describes the clusters of a service that may become targets. All fields list them in the same order.
+type targetSource struct {
+	candidates []discovery.Candidate
+	plan       *locality.Plan
+	names      []string // CLUSTER.SERVICE.NAMESPACE.ZONE
+	routes     targetRoutes
+}
+
+// appendTargets appends a target for each usable cluster and port that the query asks for.
+func (q *query) appendTargets(targets []srvTarget, source *targetSource, cluster int, n *name) []srvTarget {
+	nearest := nearestSelected(source.plan)
+	for i := range source.plan.Verdicts {
+		verdict := &source.plan.Verdicts[i]
+		if verdict.Tier == locality.TierOut || !isQueried(i, cluster) {
+			continue
+		}
+
+		target := srvTarget{preference: preferenceOf(verdict, nearest), name: source.names[i], route: source.routes.to(i)}
+		lacksAddress := target.route.Reach == locality.ByTunnel // the cluster has no virtual IP of its own
+		if len(target.name) > maxNameLength || lacksAddress {
+			continue
+		}
+
+		before := len(targets)
+		ports := q.portsForType(*n, target.route, source.candidates[i].Service.Ports, source.candidates[i:i+1])
+		targets = q.appendPorts(targets, target, ports, n)
+		if verdict.Stale && len(targets) > before {
+			q.usesStaleCluster = true
+		}
+	}
+	return targets
 }
 
 // appendPorts appends a copy of one cluster's target for each of the ports that the name asks for.
 func (q *query) appendPorts(targets []srvTarget, target srvTarget, ports []discovery.Port, n *name) []srvTarget {
 	start := len(targets)
-	random := rand.New(randSource(q.random))
-
 	for i := range ports {
-		// For HTTPS, portsForType has already matched the name and chosen a single port.
-		if q.qtype != dns.TypeHTTPS && !n.matchesPort(ports[i]) {
+		if !q.asksForPort(n, ports[i]) {
 			continue
 		}
 
-		// Sorting by such a number is the same as drawing by weight one after the other
-		// (Efraimidis and Spirakis, "Weighted random sampling with a reservoir").
-		target.order = random.ExpFloat64() / target.share
+		target.drawShuffleKey(q.random)
+		target.port = target.route.Port(&ports[i]) // 0 if the route does not reach the port
 
 		// A gateway may map several ports to one, and an RRset must not have duplicates (RFC 2181 section 5).
-		target.port = target.route.Port(&ports[i])
 		if target.port != 0 && !containsPort(targets[start:], target.port) {
 			targets = append(targets, target)
 		}
@@ -112,13 +116,8 @@ func containsPort(targets []srvTarget, port uint16) bool {
 	return slices.ContainsFunc(targets, func(t srvTarget) bool { return t.port == port })
 }
 
-// randSource adapts a function to rand.Source.
-type randSource func() uint64
-
-func (s randSource) Uint64() uint64 { return s() }
-
-// targetNames returns the name of a service in each of its clusters, cached in the entry for each zone. The cache can
-// ignore the scope, because a scoped query has an entry of its own.
+// targetNames returns the name of a service in each of its clusters, cached in the entry for each zone. A query for a
+// topology zone or region has an entry of its own, so other queries never see its scopePrefix.
 func (q *query) targetNames(e *discovery.Entry) []string {
 	names, _ := e.Memo(q.zone.origin).([]string)
 	if names == nil {
@@ -130,7 +129,7 @@ func (q *query) targetNames(e *discovery.Entry) []string {
 	return names
 }
 
-// targetRecord is an SRV record with space for one address of its target.
+// targetRecord is an SRV record with space for one address of its target, which saves an allocation.
 type targetRecord struct {
 	srv dns.SRV
 	a   [1]dns.A

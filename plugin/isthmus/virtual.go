@@ -2,7 +2,6 @@ package isthmus
 
 import (
 	"net"
-	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -22,9 +21,9 @@ import (
 // ones, unless that cluster or member has a virtual IP of its own.
 
 // acceptsVirtualIP reports whether the query may be answered with the decision's virtual IP. A name asks for
-// particular clusters either directly (isClusterNamed), or by a topology zone or region (q.scopePrefix).
+// particular clusters either directly (isClusterNamed), or by a topology zone or region (isScoped).
 func (q *query) acceptsVirtualIP(isClusterNamed bool) bool {
-	acceptsAnyCluster := !isClusterNamed && q.scopePrefix == ""
+	acceptsAnyCluster := !isClusterNamed && !q.isScoped()
 	return acceptsAnyCluster || q.hasOwnVirtualIP
 }
 
@@ -57,48 +56,46 @@ func (q *query) narrowToCluster(e *discovery.Entry, d *answer.Decision, cluster 
 
 	// The client has no alternative, so Only keeps the cluster's addresses even if they are down.
 	d, cluster = q.decider.Only(d, cluster)
-	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled() // no other cluster shares the service's virtual IP
+	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled() // the service's virtual IP has only this cluster
 	return d, cluster
 }
 
-// perClusterRoutes returns a route to each cluster, for records that name clusters as their targets, such as SRV.
-// It returns nil if no cluster is behind the tunnel, if one behind it lacks a virtual IP of its own, or if the query
-// is already narrowed to such a virtual IP, a topology zone or a region.
-func (q *query) perClusterRoutes(d *answer.Decision) (routes []*answer.Route) {
-	if !d.Tunnelled() || q.hasOwnVirtualIP || q.scopePrefix != "" {
-		return nil
+// routesForTargets returns the routes for SRV, SVCB and HTTPS records that have clusters as their targets. Behind the
+// tunnel, such a target needs a virtual IP of its own. ok is false if the target must be the service instead.
+func (q *query) routesForTargets(d *answer.Decision, cluster int) (_ targetRoutes, ok bool) {
+	if !d.Tunnelled() || q.isScoped() {
+		return targetRoutes{decided: d.Routes}, true
+	}
+	if q.hasOwnVirtualIP {
+		return targetRoutes{}, false // narrowToCluster has returned a service that has only the queried cluster
 	}
 
+	var overrides []*answer.Route
 	for i := range d.Routes {
 		route := &d.Routes[i]
 		if route.Reach == locality.ByTunnel {
 			clusterEntry := q.decider.ClusterEntry(d.Entry, i)
 			if clusterEntry == nil {
-				return nil
+				// This cluster has no virtual IP of its own. Fall back to the service, unless the query names a cluster.
+				return targetRoutes{decided: d.Routes}, cluster != anyCluster
 			}
 			route = q.routeTo(q.decider.Decide(clusterEntry), onlyCluster, ipv4)
 		}
-		routes = append(routes, route)
+		overrides = append(overrides, route)
 	}
-	return routes
+	return targetRoutes{decided: d.Routes, overrides: overrides}, true
 }
 
-// hasOnlyServiceAddress reports whether records such as SRV must have the service itself as their target, given that
-// perClusterRoutes returned nil: behind the tunnel, CLUSTER.SERVICE.NAMESPACE has no address without a virtual IP.
-func (q *query) hasOnlyServiceAddress(d *answer.Decision, cluster int) bool {
-	return d.Tunnelled() && q.scopePrefix == "" && q.acceptsVirtualIP(cluster != anyCluster)
+// targetRoutes has the addresses of CLUSTER.SERVICE.NAMESPACE for each cluster of a service.
+type targetRoutes struct {
+	decided   []answer.Route  // the decision's routes
+	overrides []*answer.Route // the same with virtual IPs for the clusters behind the tunnel; empty if none are used
 }
 
-// tunnelMembersRoute returns a route to the virtual IPs of a headless service's members in a cluster behind the tunnel.
-func (q *query) tunnelMembersRoute(c *discovery.Candidate) *answer.Route {
-	var addrs []netip.Addr
-	for _, member := range c.Service.Endpoints {
-		addrs = append(addrs, q.memberVirtualIPs(member.Hostname, c.Cluster, c.Service.Key())...)
+// to returns the route to a cluster.
+func (r *targetRoutes) to(cluster int) *answer.Route {
+	if cluster < len(r.overrides) {
+		return r.overrides[cluster]
 	}
-	return new(answer.NewRoute(locality.ByService, addrs))
-}
-
-// memberVirtualIPs returns the virtual IPs of one member of a headless service.
-func (q *query) memberVirtualIPs(host, cluster string, service discovery.Key) []netip.Addr {
-	return q.link.Gateways().VirtualIPs(answer.MemberKey(host, cluster, service))
+	return &r.decided[cluster]
 }

@@ -3,35 +3,45 @@ package isthmus
 import (
 	"cmp"
 	"math"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// SRV, SVCB and HTTPS records carry the result of routing, not its inputs. All selected clusters have one priority,
-// even if they are in several tiers, and their weights are their shares. Standbys, which get no traffic while the
-// selected clusters serve it, follow tier by tier. A tier is a group of equally near clusters.
+// This file turns a plan into the priorities, weights and order of SRV records. All selected clusters get the same
+// priority, and weights that make clients divide their traffic as planned. Standbys follow, the nearest first:
+//
+//	cluster   verdict          priority   weight
+//	west      selected, 20 %   0          13107
+//	east      selected, 80 %   0          52428
+//	north     on standby       3          5
 
-const (
-	// servingWeight is the sum of the SRV weights at the first priority. HAProxy divides weights by 256, so it would
-	// take all small ones for equal.
-	servingWeight = math.MaxUint16
-	// maxStandbyWeight is what the SRV weights at each later priority are scaled down to. HAProxy ignores priorities, and gives
-	// such a target the least traffic that it can, 1/256 of that of the selected clusters. With weight 0, it could not
-	// fail over by its own health checks.
-	maxStandbyWeight = 255
-	// equalWeight is the weight of SRV records that carry no shares, as in CoreDNS's kubernetes plugin.
-	equalWeight = 100
-	// roundingError keeps a weight that is a whole number from being rounded down to the next one.
-	roundingError = 1e-6
-)
+// preference says how strongly clients should prefer one target of an answer to the others.
+type preference struct {
+	priority int    // of the record; clients try the lowest first
+	weight   uint16 // of the record; assignWeights computes it from traffic
 
-// standing is a cluster's priority and share among the targets of an answer.
-type standing struct {
-	priority int
-	// share is relative to the other clusters with that priority, in the unit of locality.Verdict.Weight.
-	share float64
+	// These two compare targets with the same priority.
+	traffic    float64 // a target with twice the value should get twice the connections
+	shuffleKey float64 // the target with the lowest value is listed first
 }
+
+// preferenceOf returns the priority and traffic of a usable cluster. nearest is the nearest selected cluster.
+func preferenceOf(v, nearest *locality.Verdict) preference {
+	isStandby := !v.In
+	if isStandby {
+		return preference{priority: v.Priority, traffic: capacityOf(v)}
+	}
+
+	// A standby can have the same priority as the selected clusters: if its gateway is down on port 443 only, it still
+	// serves port 5432 with them. To be comparable, their traffic is expressed as a capacity too.
+	relativeToNearest := v.Share / nearest.Share
+	return preference{priority: nearest.Priority, traffic: relativeToNearest * capacityOf(nearest)}
+}
+
+// capacityOf returns the number by which equally near clusters divide their traffic, such as that of ready endpoints.
+func capacityOf(v *locality.Verdict) float64 { return float64(v.Weight) }
 
 // nearestSelected returns the verdict of a selected cluster in the nearest tier, or nil if the plan is empty.
 func nearestSelected(plan *locality.Plan) (nearest *locality.Verdict) {
@@ -45,45 +55,52 @@ func nearestSelected(plan *locality.Plan) (nearest *locality.Verdict) {
 	return nearest
 }
 
-// standingOf returns the standing of a cluster that is selected or on standby. nearest is from nearestSelected.
-func standingOf(v, nearest *locality.Verdict) standing {
-	if !v.In {
-		// A standby keeps the priority of its tier, usually a later one. If it is on standby because its gateway is up on
-		// secondary ports only (say 5432, but not 443), it thus keeps its part of the traffic to those ports.
-		return standing{priority: v.Priority, share: float64(v.Weight)}
-	}
-
-	// Such a standby may have the same priority as the selected clusters, so their shares (0 to 1) are scaled to its
-	// unit: nearest keeps its own Weight, and a cluster with half of nearest's Share gets half of that.
-	return standing{priority: nearest.Priority, share: v.Share / nearest.Share * float64(nearest.Weight)}
+// equalPreference returns the preference of targets that clients should use evenly.
+func equalPreference(priority int) preference {
+	return preference{priority: priority, weight: 100} // as in CoreDNS's kubernetes plugin
 }
 
-// assignWeights sets the SRV weights of targets. If no selected cluster has the queried port, the nearest standbys
-// serve it, and get the large weights.
+// The sums of the weights at one priority suit HAProxy, which ignores priorities and divides weights by 256.
+const (
+	// firstWeightSum applies to the first priority. It is large, so that weights still differ after the division.
+	firstWeightSum = math.MaxUint16
+	// maxLaterWeightSum applies to each later priority. HAProxy then gives a standby the least traffic that it can. With
+	// weight 0, it could not fail over to the standby by its own health checks.
+	maxLaterWeightSum = 255
+)
+
+// assignWeights gives the targets of each priority weights in proportion to their traffic. If no selected cluster has
+// the queried port, the nearest standbys have the first priority, and get the large weights.
 func assignWeights(targets []srvTarget) {
-	var totals [locality.MaxPriorities]float64 // the sum of the shares at each priority
-	first := len(totals)                       // the lowest priority in use
+	var trafficByPriority [locality.MaxPriorities]float64
+	firstPriority := len(trafficByPriority)
 	for i := range targets {
-		totals[targets[i].priority] += targets[i].share
-		first = min(first, targets[i].priority)
+		trafficByPriority[targets[i].priority] += targets[i].traffic
+		firstPriority = min(firstPriority, targets[i].priority)
 	}
 
 	for i := range targets {
 		t := &targets[i]
-		sum := float64(servingWeight)
-		if t.priority != first {
-			sum = min(totals[t.priority], maxStandbyWeight)
+		trafficSum := trafficByPriority[t.priority]
+		weightSum := float64(firstWeightSum)
+		if t.priority != firstPriority {
+			weightSum = min(trafficSum, maxLaterWeightSum)
 		}
-
-		// The targets of a priority divide sum by share, rounded down so that their weights add up within 16 bits.
-		// No weight becomes 0, which means "a very small chance of being selected" (RFC 2782).
-		t.weight = uint16(max(1, sum*t.share/totals[t.priority]+roundingError))
+		t.weight = roundWeight(weightSum * t.traffic / trafficSum)
 	}
 }
 
-// stickTo gives all weight to the targets with one name, if there are any, for a client with affinity.
-func stickTo(targets []srvTarget, name string) {
-	ports := 0
+// roundWeight rounds down, so that the weights add up within 16 bits. It never returns 0, which means "a very small
+// chance of being selected" (RFC 2782).
+func roundWeight(exact float64) uint16 {
+	const floatError = 1e-6 // 4.9999999 must become 5
+	return uint16(max(1, exact+floatError))
+}
+
+// giveAllWeightTo sends a client with affinity to the targets with one name, if there are any. They get all the weight,
+// and come first within their priority.
+func giveAllWeightTo(targets []srvTarget, name string) {
+	ports := 0 // the name has one target for each port
 	for i := range targets {
 		if targets[i].name == name {
 			ports++
@@ -97,24 +114,34 @@ func stickTo(targets []srvTarget, name string) {
 		t := &targets[i]
 		t.weight = 0
 		if t.name == name {
-			t.weight = uint16(servingWeight / ports)
-			t.order = 0
+			t.weight = uint16(firstWeightSum / ports)
+			t.shuffleKey = 0
 		}
 	}
 }
 
-// sortTargets orders targets by priority, and shuffles those of one priority: srv.go draws each order at random, so
-// that a target comes first in proportion to its share.
+// drawShuffleKey prepares a shuffle in which a target comes first in proportion to its traffic, for clients that just
+// take the first record (Efraimidis and Spirakis, "Weighted random sampling with a reservoir").
+func (p *preference) drawShuffleKey(random randSource) {
+	p.shuffleKey = rand.New(random).ExpFloat64() / p.traffic
+}
+
+// randSource adapts a function to rand.Source.
+type randSource func() uint64
+
+func (s randSource) Uint64() uint64 { return s() }
+
+// sortTargets orders targets by priority, and shuffles those of one priority by their keys.
 func sortTargets(targets []srvTarget) {
 	slices.SortFunc(targets, func(x, y srvTarget) int {
-		return cmp.Or(cmp.Compare(x.priority, y.priority), cmp.Compare(x.order, y.order))
+		return cmp.Or(cmp.Compare(x.priority, y.priority), cmp.Compare(x.shuffleKey, y.shuffleKey))
 	})
 }
 
-// spreadFirstPriority gives consecutive priorities to the sorted targets at the first one, and moves the others back.
-// SVCB and HTTPS records have no weight: clients choose evenly within a priority (RFC 9460 section 2.4.1). With the
-// shuffle as priorities, the shares apply across answers, as they do for addresses.
-func spreadFirstPriority(targets []srvTarget) {
+// encodeOrderAsPriorities numbers the sorted targets of the first priority, and moves the others back: 0 0 0 3 3 becomes
+// 0 1 2 5 5. SVCB and HTTPS records have no weight, and clients would choose evenly within a priority (RFC 9460 section
+// 2.4.1). This makes them follow the shuffle, which divides the traffic as planned over many answers.
+func encodeOrderAsPriorities(targets []srvTarget) {
 	first := targets[0].priority
 	shift := 0
 	for i := range targets {
