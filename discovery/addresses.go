@@ -48,14 +48,14 @@ func Fit(a netip.Addr) bool {
 		!slices.Contains(metadataAddrs, a)
 }
 
-// sharedAddresses are those of carrier-grade NAT (RFC 6598), which clouds use for Pods.
-var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
+// carrierGradeNAT is the address range of RFC 6598, which clouds use for Pods.
+var carrierGradeNAT = netip.MustParsePrefix("100.64.0.0/10")
 
 // IsPrivate reports whether an address is for use inside one network, so that the Internet cannot reach it.
 func IsPrivate(a netip.Addr) bool { return inPrivateRange(Destination(a)) }
 
 func inPrivateRange(a netip.Addr) bool {
-	return a.IsPrivate() || sharedAddresses.Contains(a)
+	return a.IsPrivate() || carrierGradeNAT.Contains(a)
 }
 
 // FitFrom returns a filter for the remote gateway and endpoint addresses that a cluster may use. In addition to Fit,
@@ -112,19 +112,19 @@ func Overlapping(cluster string, all []*Cluster) (network string, others []strin
 			continue
 		}
 
-		shared, found := firstOverlap(c.PodCIDRs, slices.Concat(own.PodCIDRs, own.ServiceCIDRs))
+		overlap, found := firstOverlap(c.PodCIDRs, slices.Concat(own.PodCIDRs, own.ServiceCIDRs))
 		if !found {
-			shared, found = firstOverlap(c.ServiceCIDRs, own.PodCIDRs)
+			overlap, found = firstOverlap(c.ServiceCIDRs, own.PodCIDRs)
 		}
 		if found {
-			others = append(others, fmt.Sprintf("%s (%s)", c.Name, shared.Masked()))
+			others = append(others, fmt.Sprintf("%s (%s)", c.Name, overlap.Masked()))
 		}
 	}
 	return own.Network, others
 }
 
 // firstOverlap returns the first prefix that overlaps with one of the others.
-func firstOverlap(prefixes, others []netip.Prefix) (shared netip.Prefix, found bool) {
+func firstOverlap(prefixes, others []netip.Prefix) (overlap netip.Prefix, found bool) {
 	for _, p := range prefixes {
 		if slices.ContainsFunc(others, p.Overlaps) {
 			return p, true

@@ -5,25 +5,37 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/puzpuzpuz/xsync/v3"
 )
 
 // An alias is an additional host name of a service, such as www.shop.example. Several services may claim the same
 // alias. It resolves to only one of them, its holder.
+
+// aliasIndex finds the services of a Table by their aliases. Only the table's writer changes it.
+type aliasIndex struct {
+	claims       *xsync.MapOf[string, []claim] // by alias; sorted so that the holder's claim is the first
+	parents      *xsync.MapOf[string, int]     // the number of aliases below each domain
+	localCluster string                        // "" for none; guarded by Table.mu
+}
+
+func newAliasIndex() aliasIndex {
+	return aliasIndex{claims: xsync.NewMapOf[string, []claim](), parents: xsync.NewMapOf[string, int]()}
+}
 
 // Alias returns the entry for an alias host (lower case, no trailing dot), or nil. If several services claim it, the
 // local one wins (see Prefer). Otherwise the holder keeps it for as long as it claims it. Before SetLoaded, the oldest
 // export wins.
 func (t *Table) Alias(host string) *Entry {
 	for {
-		claims, ok := t.aliases.Load(host)
+		claims, ok := t.aliases.claims.Load(host)
 		if !ok {
 			return nil
 		}
 		if e := t.Lookup(claims[0].key); e != nil {
 			return e
 		}
-		// The alias has moved since its claims were read: a change deletes a service
-		// only after its claims.
+		// The holder was deleted just now. Its claim was removed before that, so the next attempt sees new claims.
 	}
 }
 
@@ -31,14 +43,15 @@ func (t *Table) Alias(host string) *Entry {
 // trailing dot), at most five labels down: "shop.example" is there because of
 // "www.shop.example", even if nothing has that name.
 func (t *Table) AliasBelow(domain string) bool {
-	_, ok := t.aliasParents.Load(domain)
+	_, ok := t.aliases.parents.Load(domain)
 	return ok
 }
 
-// AliasParents is how many parent domains of an alias exist in the DNS because of it. That is as many labels as a
-// service's deepest name has below its zone (_port._proto.cluster.service.namespace). It bounds the cost of an alias
-// with 127 labels. The DNS plugin leaves out deeper aliases, because NXDOMAIN for a domain denies all names below it
-// (RFC 8020).
+// AliasParents limits how many parent domains of an alias are indexed, since an alias may have 127 labels. A service's
+// deepest name, _port._proto.cluster.service.namespace, is also five labels below its zone.
+//
+// The DNS plugin does not serve aliases that are deeper in its zone. Some of their parents would get NXDOMAIN, which
+// denies all names below them (RFC 8020).
 const AliasParents = 5
 
 // Prefer sets the local cluster. If several services claim an alias, the local one wins.
@@ -46,17 +59,17 @@ func (t *Table) Prefer(cluster string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.localCluster == cluster {
+	if t.aliases.localCluster == cluster {
 		return
 	}
-	t.localCluster = cluster
+	t.aliases.localCluster = cluster
 
 	// The order of the claims depends on the local cluster, so all are sorted again.
 	c := t.beginChange(cluster)
-	t.aliases.Range(func(host string, claims []claim) bool {
+	t.aliases.claims.Range(func(host string, claims []claim) bool {
 		for _, claimed := range claims {
 			if r, ok := t.services.Load(claimed.key); ok {
-				c.noteClaims(r, []string{host})
+				c.claims.add(r, []string{host})
 			}
 		}
 		return true
@@ -93,6 +106,72 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
+// changedClaims lists, for each alias, the rows whose claim to it may have changed during a write. If a service has
+// changed twice, its last row counts. The zero value is empty.
+type changedClaims struct {
+	rows map[string][]*row
+}
+
+func (c *changedClaims) add(r *row, hosts []string) {
+	if c.rows == nil && len(hosts) > 0 { // most services have no alias
+		c.rows = map[string][]*row{}
+	}
+	for _, host := range hosts {
+		c.rows[host] = append(c.rows[host], r)
+	}
+}
+
+// updateAliasesLocked updates the index at the end of a write, so that the claims to an alias are sorted only once,
+// however many have changed. It returns the aliases that had a holder, and now have more claims than before.
+func (t *Table) updateAliasesLocked(changed changedClaims) (contested []string) {
+	index := &t.aliases
+	parentDeltas := map[string]int{}
+	for host, rows := range changed.rows {
+		before, known := index.claims.Load(host)
+
+		// While the table loads, claims arrive in any order, so the current holder gets no preference.
+		var holder Key
+		if known && t.Complete() {
+			holder = before[0].key
+		}
+
+		after := index.replaceClaims(before, host, rows)
+		slices.SortFunc(after, func(a, b claim) int { return a.compare(b, holder) })
+		if holder != "" && len(after) > len(before) {
+			contested = append(contested, host)
+		}
+
+		if len(after) > 0 {
+			index.claims.Store(host, after)
+			if !known {
+				addToParents(parentDeltas, host, +1)
+			}
+		} else if known {
+			index.claims.Delete(host)
+			addToParents(parentDeltas, host, -1)
+		}
+	}
+
+	applyCounts(index.parents, parentDeltas)
+	return contested
+}
+
+// replaceClaims returns a copy of the claims to a host, in which those of the changed rows are up to date.
+func (x *aliasIndex) replaceClaims(claims []claim, host string, changed []*row) []claim {
+	latest := make(map[Key]*row, len(changed))
+	for _, r := range changed {
+		latest[r.key] = r
+	}
+
+	updated := slices.DeleteFunc(slices.Clone(claims), func(old claim) bool { return latest[old.key] != nil })
+	for _, r := range latest {
+		if current, ok := claimOf(r, host, x.localCluster); ok {
+			updated = append(updated, current)
+		}
+	}
+	return updated
+}
+
 // claimOf returns a row's claim to a host. ok is false if none of its records has that alias.
 func claimOf(r *row, host, localCluster string) (c claim, ok bool) {
 	c = claim{key: r.key, since: math.MaxInt64}
@@ -102,80 +181,22 @@ func claimOf(r *row, host, localCluster string) (c claim, ok bool) {
 		}
 
 		ok = true
-		c.local = c.local || record.shape.packer.cluster == localCluster
-		// rare is never nil in a record with aliases.
-		if record.rare.exportedAt > 0 { // exports without a date come last
-			c.since = min(c.since, record.rare.exportedAt)
+		c.local = c.local || record.cluster() == localCluster
+		if since := record.exportTime(); since > 0 { // exports without a date come last
+			c.since = min(c.since, since)
 		}
 	}
 	return c, ok
 }
 
-// noteClaims remembers hosts to which a row may have gained or lost a claim, for
-// setClaims.
-func (c *change) noteClaims(r *row, hosts []string) {
-	if c.claimants == nil && len(hosts) > 0 { // most services have none
-		c.claimants = map[string][]*row{}
-	}
-	for _, host := range hosts {
-		c.claimants[host] = append(c.claimants[host], r)
-	}
-}
-
-// setClaims updates the claims to the hosts that noteClaims has remembered. It sorts
-// them once for each host, because all services of a cluster may claim the same one.
-func (c *change) setClaims() {
-	for host, rows := range c.claimants {
-		before, known := c.aliases.Load(host)
-
-		// While the table loads, the first claim is merely the first to arrive, so it has no right to stay.
-		var holder Key
-		if known && c.Complete() {
-			holder = before[0].key
-		}
-
-		after := c.replaceClaims(before, host, rows)
-		slices.SortFunc(after, func(a, b claim) int { return a.compare(b, holder) })
-		if holder != "" && len(after) > len(before) {
-			c.newlyShared = append(c.newlyShared, host)
-		}
-
-		if len(after) > 0 {
-			c.aliases.Store(host, after)
-			if !known {
-				c.countParents(host, +1)
-			}
-		} else if known {
-			c.aliases.Delete(host)
-			c.countParents(host, -1)
-		}
-	}
-}
-
-// replaceClaims returns a copy of the claims to a host, in which those of the changed rows are up to date.
-func (c *change) replaceClaims(claims []claim, host string, changed []*row) []claim {
-	latest := make(map[Key]*row, len(changed))
-	for _, r := range changed {
-		latest[r.key] = r
-	}
-
-	updated := slices.DeleteFunc(slices.Clone(claims), func(old claim) bool { return latest[old.key] != nil })
-	for _, r := range latest {
-		if current, ok := claimOf(r, host, c.localCluster); ok {
-			updated = append(updated, current)
-		}
-	}
-	return updated
-}
-
-// countParents adds delta to the number of aliases below each parent domain of a host.
-func (c *change) countParents(host string, delta int) {
+// addToParents adds delta to the count of each parent domain of a host.
+func addToParents(counts map[string]int, host string, delta int) {
 	for range AliasParents {
 		_, parent, found := strings.Cut(host, ".")
 		if !found {
 			return
 		}
-		c.parentDeltas[parent] += delta
+		counts[parent] += delta
 		host = parent
 	}
 }

@@ -12,7 +12,8 @@ type cache struct {
 	limit int // of size
 }
 
-// LimitEntries limits the cache of Lookup to a total number of candidates. An evicted entry is built again on demand.
+// LimitEntries limits the cache of Lookup to a total number of candidates, which are the records in its entries.
+// An evicted entry is built again on demand.
 func (t *Table) LimitEntries(candidates int) {
 	t.cache.mu.Lock()
 	defer t.cache.mu.Unlock()
@@ -21,7 +22,7 @@ func (t *Table) LimitEntries(candidates int) {
 
 // entry builds and caches a row's Entry, evicting random others beyond the limit.
 func (c *cache) entry(r *row) *Entry {
-	e := new(unpacked).unpack(r)
+	e := new(entryBuffer).unpack(r)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()

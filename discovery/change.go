@@ -12,32 +12,28 @@ import (
 // Readers take no lock, and see a change one key at a time: first the new services, then the aliases that point to
 // them, and last the removal of services to which no alias points any more. Table.Alias relies on this order.
 type change struct {
-	*Table
+	table  *Table
 	packer *packer // packs the records of the cluster that writes, and identifies them in a row
 
 	layoutChanged bool         // more than endpoint counts has changed: see Table.Layout
 	changedKeys   []Key        // for Table.ChangedSince
 	goneKeys      map[Key]bool // names that no cluster exports any more
-	newlyShared   []string     // names and aliases that the cluster adds, and that were in the table already
+	joined        []string     // names and aliases that the cluster adds, and that were in the table already
 
-	// claimants has, by alias, the rows whose claim to it may have changed. Of several with one key, the last counts.
-	claimants map[string][]*row
-
-	namespaceDeltas map[string]int // to add to Table.namespaces
-	parentDeltas    map[string]int // to add to Table.aliasParents
+	claims          changedClaims  // the aliases that commit must update
+	namespaceDeltas map[string]int // what commit must add to the number of names in each namespace
 }
 
 func (t *Table) beginChange(cluster string) *change {
 	if t.packers[cluster] == nil {
-		t.packers[cluster] = &packer{cluster: cluster, shapes: pool[Service]{}, counts: pool[[]ZoneCount]{}}
+		t.packers[cluster] = newPacker(cluster)
 	}
 
 	return &change{
-		Table:           t,
+		table:           t,
 		packer:          t.packers[cluster],
 		goneKeys:        map[Key]bool{},
 		namespaceDeltas: map[string]int{},
-		parentDeltas:    map[string]int{},
 	}
 }
 
@@ -45,7 +41,7 @@ func (t *Table) beginChange(cluster string) *change {
 // Readers may be using the name's row, so it makes a new one.
 func (c *change) put(s *Service) {
 	key := s.Key()
-	before, known := c.services.Load(key)
+	before, known := c.table.services.Load(key)
 	if !known {
 		c.namespaceDeltas[s.Namespace]++
 		before = &row{key: key}
@@ -59,26 +55,26 @@ func (c *change) put(s *Service) {
 		next.records[i] = record
 		c.layoutChanged = c.layoutChanged || !record.sameLayout(old)
 		c.packer.release(old)
-		c.noteClaims(next, old.aliases())
+		c.claims.add(next, old.aliases())
 	} else {
 		// The two rows may share an array: readers of the old one never look beyond its length.
 		next.records = append(next.records, record)
 		c.layoutChanged = true
-		if known && c.Complete() {
-			c.newlyShared = append(c.newlyShared, string(key))
+		if known && c.table.Complete() {
+			c.joined = append(c.joined, string(key))
 		}
 	}
 
-	c.services.Store(next.key, next)
-	c.cache.drop(before) // also drops the routing decisions cached in the old Entry
+	c.table.services.Store(next.key, next)
+	c.table.cache.drop(before) // also drops the routing decisions cached in the old Entry
 	c.changedKeys = append(c.changedKeys, next.key)
-	c.noteClaims(next, s.Aliases)
+	c.claims.add(next, s.Aliases)
 }
 
 // remove deletes the cluster's record of a service, if there is one. If it was the last record of its name, the row
 // stays until commit.
 func (c *change) remove(key Key) {
-	before, known := c.services.Load(key)
+	before, known := c.table.services.Load(key)
 	if !known || c.goneKeys[key] {
 		return
 	}
@@ -97,27 +93,27 @@ func (c *change) remove(key Key) {
 		c.goneKeys[key] = true
 		c.namespaceDeltas[namespace]--
 	} else {
-		c.services.Store(next.key, next)
-		c.cache.drop(before)
+		c.table.services.Store(next.key, next)
+		c.table.cache.drop(before)
 	}
-	c.noteClaims(next, before.records[i].aliases())
+	c.claims.add(next, before.records[i].aliases())
 }
 
 // commit finishes the change. It updates the aliases and counts first, and only then deletes the names that are gone.
 func (c *change) commit() {
-	c.setClaims()
-	applyCounts(c.aliasParents, c.parentDeltas)
-	applyCounts(c.namespaces, c.namespaceDeltas)
+	contested := c.table.updateAliasesLocked(c.claims)
+	c.joined = append(c.joined, contested...)
+	applyCounts(c.table.namespaces, c.namespaceDeltas)
 
 	for key := range c.goneKeys {
-		last, _ := c.services.LoadAndDelete(key)
-		c.cache.drop(last)
+		last, _ := c.table.services.LoadAndDelete(key)
+		c.table.cache.drop(last)
 	}
 
 	if c.layoutChanged {
-		c.packer.layout = c.layout.Add(1)
+		c.packer.layout = c.table.layout.Add(1)
 	}
-	c.journal.add(c.changedKeys...)
+	c.table.journal.add(c.changedKeys...)
 }
 
 // applyCounts adds deltas to counts, and deletes the counts that become 0.

@@ -12,7 +12,7 @@ type Entry struct {
 	Key        Key
 	Candidates []Candidate
 
-	memos atomic.Pointer[memo]
+	memos atomic.Pointer[memo] // what readers have cached: see Memo
 }
 
 // Candidate is one cluster's record of the name.
@@ -34,9 +34,9 @@ func (e *Entry) Candidate(cluster string) *Service {
 // ByAge orders the clusters that export a service: the oldest export first. That export wins if they
 // conflict. Exports of an unknown age come last.
 func ByAge(x, y Candidate) int {
-	// An unknown time is 0, which the subtraction turns into the largest number.
-	since := func(c Candidate) uint64 { return uint64(c.Service.ExportedAt) - 1 }
-	return cmp.Or(cmp.Compare(since(x), since(y)), cmp.Compare(x.Cluster, y.Cluster))
+	xTime, yTime := uint64(x.Service.ExportedAt), uint64(y.Service.ExportedAt)
+	knownFirst := trueFirst(xTime != 0, yTime != 0)
+	return cmp.Or(knownFirst, cmp.Compare(xTime, yTime), cmp.Compare(x.Cluster, y.Cluster))
 }
 
 // Ports returns the ports of all clusters together, at most MaxPorts. If ports of two clusters have the

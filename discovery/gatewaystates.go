@@ -13,23 +13,47 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/immutable"
 )
 
-// This file has the results of a watcher's health checks, in the form in which its agents get them to answer queries.
+// GatewayStates is what a watcher has found out about remote gateways: their health, the addresses of their host names,
+// and the local virtual IPs that route to them. The watcher sends it to its agents, which use it to answer queries.
+// It is immutable. A nil value is valid and empty.
+type GatewayStates struct {
+	// Clusters has the results of health checks, by remote cluster. It has at most MaxChecked results in total.
+	Clusters map[string]map[GatewayAddress]GatewayState
+	// Hosts has the resolved host names of gateways, by cluster.
+	Hosts map[string]GatewayHosts
+	// Verdicts has the watcher's conclusions about each cluster as a whole, such as that all its load balancers are
+	// down. A verdict also lists the failed ports that do not fit into Clusters. Older watchers send no verdicts.
+	Verdicts map[string]*pathhealth.Verdict
 
-// GatewayAddress is a port at an address of another cluster's gateway, and how it
-// is checked.
+	// Virtual has the virtual IPs of services. It is nil until the watcher knows them.
+	Virtual map[Key][]netip.Addr
+	// Ports has the ports of virtual IPs that route to the local tunnel.
+	Ports map[Key][]VirtualPort
+
+	// Preliminary reports that the watcher has not checked everything yet.
+	Preliminary bool
+}
+
+const (
+	// MaxChecked is how many ports of gateways a watcher checks in each interval, and how many states its agents get.
+	MaxChecked = 4096
+	// MaxCheckedOf is the same limit for one remote cluster.
+	MaxCheckedOf = 1024
+)
+
+// GatewayAddress is the key of a health check: the address and port of a remote gateway, and the kind of check.
 type GatewayAddress struct {
 	netip.AddrPort
 	Check Check
 }
 
-// WholeAddress stands for all ports of an address that have no state of their own.
-// A node may have hundreds of NodePorts, and UDP ports have no check.
+// WholeAddress returns the key with port 0. Its state applies to all ports of the address that have no state of their
+// own, such as UDP ports, or most of a node's hundreds of NodePorts.
 func WholeAddress(addr netip.Addr) GatewayAddress {
 	return GatewayAddress{AddrPort: netip.AddrPortFrom(addr.Unmap(), allPorts)}
 }
 
-// Plain returns the address in the form in which states are kept: a record may write
-// an IPv4 address as IPv6, and leave the check to its default.
+// Plain returns the normalized key: an IPv4-mapped address becomes IPv4, and an unset check of a port becomes CheckTCP.
 func (a GatewayAddress) Plain() GatewayAddress {
 	if a.Check == 0 && a.Port() != allPorts {
 		a.Check = CheckTCP
@@ -49,22 +73,6 @@ type GatewayState struct {
 // name without addresses has none in the DNS.
 type GatewayHosts map[string][]netip.Addr
 
-// GatewayStates holds the health of remote gateways and the virtual IPs that route to them. It is immutable. A nil
-// value is valid and empty.
-type GatewayStates struct {
-	Clusters map[string]map[GatewayAddress]GatewayState
-	Hosts    map[string]GatewayHosts // by cluster
-	// Verdicts say whether the path to each cluster works as a whole. They also list the failed ports that do not fit
-	// into Clusters (see MaxChecked). Nil: the watcher's release does not send them.
-	Verdicts map[string]*pathhealth.Verdict
-	// Virtual are the virtual IPs of services. Nil: the watcher does not know them yet.
-	Virtual map[Key][]netip.Addr
-	// Ports are the ports of virtual IPs that route to the local tunnel.
-	Ports map[Key][]VirtualPort
-	// Preliminary reports that the watcher has not checked everything yet.
-	Preliminary bool
-}
-
 // NewGatewayStates copies the known states of each cluster. It keeps hosts, which may be nil.
 func NewGatewayStates(clusters map[string]map[GatewayAddress]GatewayState, hosts map[string]GatewayHosts) *GatewayStates {
 	g := &GatewayStates{Clusters: make(map[string]map[GatewayAddress]GatewayState, len(clusters)), Hosts: hosts}
@@ -80,6 +88,12 @@ func NewGatewayStates(clusters map[string]map[GatewayAddress]GatewayState, hosts
 		}
 	}
 	return g
+}
+
+// State returns the state that applies to a port.
+func (g *GatewayStates) State(cluster string, at GatewayAddress) GatewayState {
+	_, s := g.Find(cluster, at)
+	return s
 }
 
 // Find returns the state that applies to a port, and its key: the port if that has a state of its own, or else its
@@ -99,18 +113,11 @@ func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress,
 			return key, s
 		}
 		if verdict.HasFailed(pathhealth.Port{AddrPort: key.AddrPort, Check: uint8(key.Check)}) {
-			return key, GatewayState{Known: true, Up: false} // the verdict has the failures beyond the limit of states
+			return key, GatewayState{Known: true, Up: false} // this failure did not fit into g.Clusters
 		}
 	}
 	return whole, GatewayState{}
 }
-
-const (
-	// MaxChecked is how many ports of gateways a watcher checks in each interval, and how many states its agents get.
-	MaxChecked = 4096
-	// MaxCheckedOf is the same limit for one remote cluster.
-	MaxCheckedOf = 1024
-)
 
 // ChecksAll reports whether all gateways of a cluster get a state. If so, a gateway without a state has not
 // answered yet. ChecksAll is false until the first state of any cluster is known.
@@ -120,14 +127,9 @@ func (g *GatewayStates) ChecksAll(cluster string) bool {
 	}
 
 	// An older watcher does not say whether it has reached its limits, so only numbers well below them are trusted.
+	isWellBelow := func(count, limit int) bool { return count < limit*3/4 }
 	n := g.Len()
-	return n > 0 && n < MaxChecked*3/4 && len(g.Clusters[cluster]) < MaxCheckedOf*3/4
-}
-
-// State returns the state that applies to a port.
-func (g *GatewayStates) State(cluster string, at GatewayAddress) GatewayState {
-	_, s := g.Find(cluster, at)
-	return s
+	return n > 0 && isWellBelow(n, MaxChecked) && isWellBelow(len(g.Clusters[cluster]), MaxCheckedOf)
 }
 
 // ClosedPorts returns the ports that are down, as a string for each cluster that has any. Addresses that are down

@@ -87,36 +87,39 @@ func (c *Cluster) Relays() (names []string) {
 	return names
 }
 
-// RelaysTo returns the clusters to which this one connects to reach a target's tunnel, in order of preference.
-// One of them may be this cluster, or the target. There are none if neither is private.
+// RelaysTo returns the relays through which this cluster reaches a target's tunnel, in order of preference. There are
+// none if neither cluster is private. c may be nil.
+//
+// For example, if the private cluster edge has the relay hub, the result is [hub] from any cluster to edge, even from
+// hub itself. It is also [hub] from edge to any cluster that is not private, including hub.
 func (c *Cluster) RelaysTo(target *Cluster) []string {
-	own := c.Relays()
-	theirs := target.Relays()
+	ownRelays := c.Relays()
+	targetRelays := target.Relays()
 
 	// If one of the two relays for the other, they need no third cluster.
 	if c != nil {
-		if i := slices.Index(theirs, c.Name); i >= 0 {
-			return append([]string{c.Name}, slices.Delete(theirs, i, i+1)...)
+		if i := slices.Index(targetRelays, c.Name); i >= 0 {
+			return append([]string{c.Name}, slices.Delete(targetRelays, i, i+1)...)
 		}
 	}
-	if slices.Contains(own, target.Name) {
+	if slices.Contains(ownRelays, target.Name) {
 		return []string{target.Name}
 	}
 
 	if !target.Private() {
-		return own
+		return ownRelays
 	}
 
 	// A private target is reached through the relays that both have, or else through all of its own.
-	shared := slices.DeleteFunc(own, func(r string) bool { return !slices.Contains(theirs, r) })
-	if len(shared) > 0 {
-		return shared
+	common := slices.DeleteFunc(ownRelays, func(r string) bool { return !slices.Contains(targetRelays, r) })
+	if len(common) > 0 {
+		return common
 	}
-	return theirs
+	return targetRelays
 }
 
-// TunnelOf returns a target's tunnel as this cluster reaches it. Through relays, that is one placeholder for each of
-// RelaysTo, so that each path has its own health and latency.
+// TunnelOf returns the gateways at which this cluster reaches a target's tunnel. If it needs relays, each of them is
+// represented by a gateway with a placeholder address. Health and latency are kept by address, so each relay has its own.
 func (c *Cluster) TunnelOf(target *Cluster) []Gateway {
 	relays := c.RelaysTo(target)
 	if len(relays) == 0 || len(target.Tunnel) == 0 {
@@ -151,4 +154,8 @@ func RelayGateways(n int) (gateways []Gateway) {
 }
 
 // relayAddr returns the placeholder address of the relay with an index: 100::1, 100::2, and so on.
-func relayAddr(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 1, 15: byte(i + 1)}) }
+func relayAddr(i int) netip.Addr {
+	addr := [16]byte{0x01, 0x00} // 100::
+	addr[len(addr)-1] = byte(i + 1)
+	return netip.AddrFrom16(addr)
+}

@@ -28,7 +28,7 @@ func (t *Table) Shapes(cluster string) []Shape {
 	all := make([]Shape, 0, len(p.shapes))
 	for _, hash := range slices.Sorted(maps.Keys(p.shapes)) {
 		shape := p.shapes[hash]
-		all = append(all, Shape{&shape.value, shape.ready > 0})
+		all = append(all, Shape{&shape.value, shape.readyRefs > 0})
 	}
 	return all
 }
@@ -42,7 +42,8 @@ func shapeOf(s *Service) Service {
 	shape.Aliases = nil
 	shape.ExportedAt = 0
 
-	// Health checks need the namespace that owns an address. Keeping it costs little, since few services share one.
+	// Health checks need the namespace that owns an address. Keeping it costs little, because services with
+	// gateways or endpoints of their own rarely have equal shapes anyway.
 	if len(s.Gateways) == 0 && len(s.Endpoints) == 0 {
 		shape.Namespace = ""
 	}

@@ -34,16 +34,21 @@ func ParseTaken(text string) Taken {
 
 // Has reports whether an address is taken at a port where a gateway serves a service.
 func (t Taken) Has(a netip.Addr, g *Gateway, s *Service) bool {
-	return len(t) > 0 && slices.ContainsFunc(portsAt(a, g, s), func(at netip.AddrPort) bool {
+	return len(t) > 0 && slices.ContainsFunc(wholeAddressAndPorts(a, g, s), func(at netip.AddrPort) bool {
 		_, found := t[at]
 		return found
 	})
 }
 
-// portsAt returns where a gateway serves a service at an address. The first one is the whole address, with port 0.
-func portsAt(a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
+// wholeAddressAndPorts returns the keys under which a gateway's address may be taken for a service, such as
+// 10.0.0.5:0, 10.0.0.5:80 and 10.0.0.5:443.
+func wholeAddressAndPorts(a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
 	a = Destination(a)
-	all := []netip.AddrPort{netip.AddrPortFrom(a, allPorts)}
+	return appendForwardedPorts([]netip.AddrPort{netip.AddrPortFrom(a, allPorts)}, a, g, s)
+}
+
+// appendForwardedPorts appends a gateway's address with each port that the gateway forwards to a service.
+func appendForwardedPorts(all []netip.AddrPort, a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
 	for i := range s.Ports {
 		if !s.Ports[i].NoGateway {
 			all = append(all, netip.AddrPortFrom(a, g.PortFor(&s.Ports[i])))

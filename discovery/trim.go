@@ -25,7 +25,8 @@ func (s *Service) Trim() {
 	s.Subsets = keepValid(s.Subsets, MaxSubsets, Subset.validate)
 	s.Gateways = trimGateways(s.Gateways)
 
-	// An empty list would allow all clients.
+	// An empty list would allow all clients. So if no rule is valid, the list keeps its length. keepValid has then
+	// cleared its entries, and Validate rejects the record.
 	if rules := keepValid(s.Clients, MaxClients, validClientRule); len(rules) > 0 {
 		s.Clients = rules
 	}

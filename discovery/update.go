@@ -1,12 +1,6 @@
 package discovery
 
-import (
-	"cmp"
-	"slices"
-	"strings"
-
-	"github.com/isthmus-dns/isthmus/internal/model/sighting"
-)
+import "github.com/isthmus-dns/isthmus/internal/model/sighting"
 
 // Update changes one cluster's part. It comes from a local source, such as Kubernetes, or from gossip. The
 // receiver owns it: the sender keeps no reference to anything in it.
@@ -29,7 +23,8 @@ type Update struct {
 	// Nil leaves it as it is.
 	Sightings sighting.Report
 
-	// Routed names the Services whose local clients pass through the tunnel. A publisher never omits them.
+	// Routed names the Services whose local clients pass through the tunnel. Their records are published even
+	// if others have to be left out.
 	Routed []Key
 }
 
@@ -49,8 +44,8 @@ func (v Version) Less(w Version) bool {
 }
 
 // Apply replaces or updates one cluster's part, creating the cluster if it is new. The caller must have validated the
-// update, and hands over its ownership. After SetLoaded, Apply returns the names and aliases that this cluster newly
-// shares with others.
+// update, and hands over its ownership. After SetLoaded, Apply returns the names and aliases that the update adds to
+// this cluster, and that were already in use by another cluster or service.
 func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,8 +66,13 @@ func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
 
 	t.hosts.apply(cluster, &u)
 	t.applySightingsLocked(cluster, &u)
-	t.setClusterLocked(cluster, u.Cluster, v, c.packer.services)
-	return c.newlyShared
+
+	recordsChanged := t.clusters.set(cluster, ClusterState{Cluster: u.Cluster, Version: v, Services: c.packer.services})
+	if recordsChanged {
+		t.markAllNamesChanged()
+	}
+	t.notifyReaders()
+	return c.joined
 }
 
 // Drop removes a cluster and its part.
@@ -91,10 +91,9 @@ func (t *Table) Drop(cluster string) {
 	t.hosts.apply(cluster, &Update{Whole: true})
 	t.applySightingsLocked(cluster, &Update{Whole: true})
 
-	const recordsChange = true
-	t.editClustersLocked(recordsChange, func() {
-		t.states = slices.DeleteFunc(t.states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
-	})
+	t.clusters.remove(cluster)
+	t.markAllNamesChanged()
+	t.notifyReaders()
 }
 
 // missingLocked lists a cluster's services that are in the table but not in whole. It walks all rows, since clusters
@@ -120,39 +119,14 @@ func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
 	return gone
 }
 
-// setClusterLocked adds or updates the state of a cluster. If record is nil, the cluster keeps the one it has.
-func (t *Table) setClusterLocked(name string, record *Cluster, v Version, services int) {
-	i, found := slices.BinarySearchFunc(t.states, name, func(s ClusterState, n string) int {
-		return strings.Compare(s.Cluster.Name, n)
-	})
-
-	recordsChange := record != nil || !found
-	t.editClustersLocked(recordsChange, func() {
-		if !found {
-			t.states = slices.Insert(t.states, i, ClusterState{Cluster: &Cluster{Name: name}})
-		}
-		t.states[i] = ClusterState{Cluster: cmp.Or(record, t.states[i].Cluster), Version: v, Services: services}
-	})
+// markAllNamesChanged is called after a cluster's own record has changed, because that may affect any service.
+func (t *Table) markAllNamesChanged() {
+	t.layout.Add(1)
+	t.journal.add(allKeys)
 }
 
-// editClustersLocked changes the states of clusters, and tells readers that the table has changed, so it is the last
-// step of a write. recordsChange says that the edit adds, removes or replaces a cluster's own record.
-func (t *Table) editClustersLocked(recordsChange bool, edit func()) {
-	t.statesMu.Lock()
-	edit()
-	t.statesCopy.Store(nil)
-	t.statesMu.Unlock()
-
-	if recordsChange {
-		records := make([]*Cluster, len(t.states))
-		for i, s := range t.states {
-			records[i] = s.Cluster
-		}
-		t.records.Store(&records)
-		t.layout.Add(1)
-		t.journal.add(allKeys) // tells ChangedSince that any name may be affected
-	}
-
+// notifyReaders announces that the table has changed. It must be the last step of a write.
+func (t *Table) notifyReaders() {
 	t.generation.Add(1)
 	t.changed.Notify()
 }

@@ -1,0 +1,110 @@
+package discovery
+
+import (
+	"math/rand/v2"
+	"reflect"
+)
+
+// packer converts the services of one cluster to the compact form in which the table stores them. It saves memory by
+// interning: services with equal values point to a single copy. Table.mu guards all fields but cluster.
+type packer struct {
+	cluster string
+	shapes  pool[Service]     // records without their name, cluster IPs, aliases, export time and endpoint counts
+	counts  pool[[]ZoneCount] // endpoint counts
+
+	services   int    // how many services the cluster has in the table
+	savedBytes int    // the memory that interning saves
+	layout     uint64 // the result of Table.LayoutOf, set by change.commit
+}
+
+func newPacker(cluster string) *packer {
+	return &packer{cluster: cluster, shapes: pool[Service]{}, counts: pool[[]ZoneCount]{}}
+}
+
+// pack returns the packed form of a service. Call release when the table no longer has it.
+func (p *packer) pack(s *Service) packed {
+	p.services++
+
+	shape := shapeOf(s)
+	out := packed{
+		shape:      p.shapes.intern(p, shape, shapeHash(&shape), shapeSize(s)),
+		counts:     p.counts.intern(p, s.Counts, hashOf(0, s.Counts...), countsSize(s.Counts)),
+		exportedAt: uint32(s.ExportedAt),
+	}
+	if out.ready() {
+		out.shape.readyRefs++
+	}
+
+	// A typical service's other fields fit into packed itself. Any other service needs an allocation for them.
+	hasOneIPv4 := len(s.ClusterIPs) == 1 && s.ClusterIPs[0].Is4()
+	timeFits := int64(out.exportedAt) == s.ExportedAt
+	if hasOneIPv4 && timeFits && s.Aliases == nil {
+		out.ip = s.ClusterIPs[0].As4()
+	} else {
+		out.overflow = &overflow{s.ClusterIPs, s.Aliases, s.ExportedAt}
+	}
+	return out
+}
+
+// release undoes pack.
+func (p *packer) release(r packed) {
+	p.services--
+	if r.ready() {
+		r.shape.readyRefs--
+	}
+	p.shapes.release(r.shape, shapeSize(&r.shape.value))
+	p.counts.release(r.counts, countsSize(r.counts.value))
+}
+
+// Saved returns the bytes that interning saves for a cluster's services.
+func (t *Table) Saved(cluster string) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.packers[cluster]; p != nil {
+		return p.savedBytes
+	}
+	return 0
+}
+
+// shapeSize and countsSize return a lower bound for the size of an interned value, in bytes.
+func shapeSize(s *Service) int          { return 350 + 32*len(s.Ports) }
+func countsSize(counts []ZoneCount) int { return 32 * len(counts) }
+
+// pool holds interned values by their hash.
+type pool[T any] map[uint32]*interned[T]
+
+// interned is the single, reference-counted copy of a value. Table.mu guards the counters.
+type interned[T any] struct {
+	value     T
+	packer    *packer // the owner of the pool
+	hash      uint32  // the key in the pool
+	refs      int32   // how many services point to the value
+	readyRefs int32   // how many of those have a ready endpoint; counted only for shapes
+}
+
+// intern returns the shared copy of a value of the given size in bytes.
+func (p pool[T]) intern(owner *packer, value T, hash uint32, size int) *interned[T] {
+	shared := p[hash]
+	if shared != nil && reflect.DeepEqual(&shared.value, &value) {
+		shared.refs++
+		owner.savedBytes += size
+		return shared
+	}
+
+	// If a different value has the same hash, this one gets a random key. It is then never shared, which only costs memory.
+	for p[hash] != nil {
+		hash = rand.Uint32()
+	}
+	p[hash] = &interned[T]{value: value, packer: owner, hash: hash, refs: 1}
+	return p[hash]
+}
+
+// release undoes intern.
+func (p pool[T]) release(shared *interned[T], size int) {
+	shared.refs--
+	if shared.refs > 0 {
+		shared.packer.savedBytes -= size
+	} else {
+		delete(p, shared.hash)
+	}
+}
