@@ -8,19 +8,24 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// This file gives each hop the results of its own health checks, which the watcher runs for each address and port.
-// The values of locality.Gateway are ordered from the best to the worst, so a lower one is healthier:
+// The watcher checks each address and port of a remote gateway. This file combines the results for a hop's ports into
+// the health of the hop:
 //
-//	GatewayUnknown     usable without a check
-//	GatewayUp          a main port is up
-//	GatewayUnchecked   the first check is pending
-//	GatewayPartly      only secondary ports may work
-//	GatewayDown        all ports are down
+//	assumedUp         it is usable without a check
+//	GatewayUp         a main port is up
+//	GatewayUnchecked  the first check is pending
+//	GatewayPartly     the main ports are down, but a secondary port may work
+//	GatewayDown       all ports are down
 //
 // The main ports are a service's web ports, or all if it has none. The others are secondary.
 
+// assumedUp is the health of a hop that is usable without a check, for example because its check is disabled.
+const assumedUp = locality.GatewayUnknown
+
 // hasFailed reports whether the main ports are down.
-func hasFailed(health locality.Gateway) bool { return health > locality.GatewayUnchecked }
+func hasFailed(health locality.Gateway) bool {
+	return health == locality.GatewayPartly || health == locality.GatewayDown
+}
 
 // setHealth sets the health and round-trip time of a hop to the best of its main ports. If only secondary ports may
 // work, the hop is partly up.
@@ -35,13 +40,7 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 			continue
 		}
 
-		// A passed check wins even over GatewayUnknown, which has a lower value.
-		if health == locality.GatewayUp {
-			hop.Health = health
-		} else if hop.Health != locality.GatewayUp {
-			hop.Health = min(hop.Health, health)
-		}
-
+		hop.Health = healthier(hop.Health, health)
 		isFastest := hop.RTT == 0 || state.RTT < hop.RTT
 		if state.RTT > 0 && isFastest {
 			hop.RTT = state.RTT
@@ -54,26 +53,35 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 	}
 }
 
+// healthier returns the better of two results. A passed check is the best, and the others rank as listed above.
+func healthier(a, b locality.Gateway) locality.Gateway {
+	if a == locality.GatewayUp || b == locality.GatewayUp {
+		return locality.GatewayUp
+	}
+	return min(a, b)
+}
+
 // checkKey returns the key under which the watcher reports the result of a check.
 func checkKey(addr netip.Addr, check discovery.PortCheck) discovery.GatewayAddress {
 	return discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(addr, check.Port), Check: check.Check}
 }
 
-// portHealth tells a port that awaits its first check (GatewayUnchecked) from one that gets none (GatewayUnknown).
+// portHealth returns the health of one port.
 func portHealth(check discovery.PortCheck, state discovery.GatewayState) locality.Gateway {
+	expectsCheck := check.Port != 0 && check.Check != discovery.CheckNone
 	switch {
 	case state.Up:
 		return locality.GatewayUp
 	case state.Known:
 		return locality.GatewayDown
-	case check.Port != 0 && check.Check != discovery.CheckNone:
+	case expectsCheck:
 		return locality.GatewayUnchecked
 	}
-	return locality.GatewayUnknown
+	return assumedUp
 }
 
-// presumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
-func (v *View) presumeUncheckedUp(cluster string, hops []Hop) {
+// assumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
+func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
 	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
 	if !slices.ContainsFunc(hops, isUnchecked) || v.awaitsChecks(cluster, hops) {
 		return
@@ -81,7 +89,7 @@ func (v *View) presumeUncheckedUp(cluster string, hops []Hop) {
 
 	for i := range hops {
 		if isUnchecked(hops[i]) {
-			hops[i].Health = locality.GatewayUnknown
+			hops[i].Health = assumedUp
 		}
 	}
 }
@@ -93,23 +101,14 @@ func (v *View) awaitsChecks(cluster string, hops []Hop) bool {
 		return false
 	}
 
-	// If the cluster has too many addresses to check them all (IsPartial), applyVerdict has already made its unchecked
-	// hops usable. Only those to which the watcher has no route are left, and they must wait.
-	return v.verdictOf(cluster).IsPartial || v.live.Gateways.ChecksAll(cluster)
-}
+	// If the cluster has too many addresses to check them all, its hops are already assumed to be up (applyVerdict),
+	// except those to which the watcher has no route. These must not become usable here.
+	if v.verdictOf(cluster).IsPartial {
+		return true
+	}
 
-// failUncheckedFamily marks unchecked addresses as down if all addresses of the other IP family fail. The watcher never
-// checks a family that it lacks, so that family would take over and hide the outage.
-func failUncheckedFamily(hops []Hop) {
-	worseFamily := max(bestOfFamily(hops, ipv4), bestOfFamily(hops, ipv6))
-	if !hasFailed(worseFamily) {
-		return
-	}
-	for i := range hops {
-		if hops[i].Health == locality.GatewayUnchecked {
-			hops[i].Health = locality.GatewayDown
-		}
-	}
+	// Otherwise hops wait only if a check is certain to come.
+	return v.live.Gateways.ChecksAll(cluster)
 }
 
 // closedPorts returns the gateway ports that are down on all of a cluster's addresses.

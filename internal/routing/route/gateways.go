@@ -13,7 +13,8 @@ import (
 
 func hasOwnGateways(s *discovery.Service) bool { return len(s.Gateways) > 0 && !s.Tunnel }
 
-// OwnerOf returns who controls the gateways of a service: its namespace, or pathhealth.Operator.
+// OwnerOf returns who controls the gateways of a service: its namespace, or pathhealth.Operator. Failed checks of one
+// namespace's gateways must not mark those of other namespaces as down.
 func OwnerOf(s *discovery.Service) string {
 	if hasOwnGateways(s) {
 		return s.Namespace
@@ -21,7 +22,8 @@ func OwnerOf(s *discovery.Service) string {
 	return pathhealth.Operator
 }
 
-// KindOf returns the kind under which package pathhealth groups a service's gateway.
+// KindOf returns the kind of a service's gateway, by which the watcher groups gateways that tend to fail together.
+// The static gateways of an external service are its servers themselves, so they have a separate kind.
 func KindOf(s *discovery.Service, g *discovery.Gateway) pathhealth.Kind {
 	if s.Kind == discovery.KindExternal && hasOwnGateways(s) && g.Kind == discovery.GatewayStatic {
 		return pathhealth.External
@@ -34,26 +36,26 @@ func HasExternalEndpoints(s *discovery.Service) bool {
 	return s.Kind == discovery.KindExternal || s.ManualEndpoints
 }
 
-// hasNoTCP reports whether the exporter has turned a gateway's check off, because it forwards no TCP port.
-func hasNoTCP(s *discovery.Service, g *discovery.Gateway) bool {
+// hasNoPortToCheck reports whether the exporter has turned a gateway's check off, because it forwards no TCP port.
+func hasNoPortToCheck(s *discovery.Service, g *discovery.Gateway) bool {
 	isTCP := func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.NoGateway }
 	return g.Check == discovery.CheckNone && hasOwnGateways(s) && !slices.ContainsFunc(s.Ports, isTCP)
 }
 
-// alwaysPasses reports whether the user has turned a gateway's check off.
-func alwaysPasses(s *discovery.Service, g *discovery.Gateway) bool {
-	return g.Check == discovery.CheckNone && !hasNoTCP(s, g)
+// isCheckDisabledByUser reports whether the user has turned a gateway's check off.
+func isCheckDisabledByUser(s *discovery.Service, g *discovery.Gateway) bool {
+	return g.Check == discovery.CheckNone && !hasNoPortToCheck(s, g)
 }
 
-// followsCluster reports whether a gateway counts as down when its cluster's heartbeats stop. An external
+// failsWithCluster reports whether a gateway counts as down when its cluster's heartbeats stop. An external
 // server outlives the cluster, and a user who turns the check off wants the gateway to stay in use.
-func followsCluster(s *discovery.Service, g *discovery.Gateway) bool {
-	return !alwaysPasses(s, g) && KindOf(s, g) != pathhealth.External
+func failsWithCluster(s *discovery.Service, g *discovery.Gateway) bool {
+	return !isCheckDisabledByUser(s, g) && KindOf(s, g) != pathhealth.External
 }
 
 // GatewaysOf returns the gateways of a cluster for reports: those of its sets, and those that services have of their
-// own. A gateway that services share, as with node ports, counts once. The list ends at the number of gateways whose
-// health the agents receive.
+// own. A gateway that services share, as with node ports, counts once. Those of services are added only up to
+// MaxCheckedOf, because agents get no more health check results for one cluster.
 func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.Gateway) {
 	type identity struct {
 		firstAddr netip.Addr

@@ -17,7 +17,8 @@ type Hop struct {
 	Relay   string     // the cluster that relays connections to the tunnel, if any
 
 	Health locality.Gateway
-	// Evidence is what Health rests on. Only the hops of an export have it.
+	// Evidence says whether Health comes from the hop's own check or from those of similar gateways. It is set only in
+	// the hops of a Path.
 	Evidence pathhealth.Evidence
 
 	RTT time.Duration
@@ -33,23 +34,33 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 	for i := range c.Gateways {
 		g := &c.Gateways[i]
 		checks := g.PortChecks(buffer[:0], service)
-		if hasNoTCP(service, g) {
+		if hasNoPortToCheck(service, g) {
 			checks = append(buffer[:0], discovery.PortCheck{Main: true}) // no port to check: use the whole address
 		}
 
 		found, reason := v.gatewayHops(c.cluster, g, checks)
 		if c.Entry == Gateway { // a tunnel is authenticated, so a conflicting address is harmless
-			found, reason = v.dropConflicting(c.cluster, service, found, reason)
+			before := len(found)
+			found = v.dropConflicting(c.cluster, service, found)
+			if len(found) < before {
+				reason = locality.Refused
+			}
 		}
 		hops = append(hops, found...)
 
-		// Unresolved outranks the other reasons, because clients should retry. NoGateway says the least.
+		// Keep the most useful reason. An unresolved host name wins, because clients should then retry.
 		if whyNone != locality.Unresolved && reason != locality.NoGateway {
 			whyNone = reason
 		}
 	}
 
-	// Add what the watcher has concluded about the cluster as a whole, such as that all its load balancers are down.
+	v.inferHealth(c, service, hops)
+	return hops, whyNone
+}
+
+// inferHealth adjusts the health of hops by what is known beyond their own checks. The main source is the watcher's
+// verdict about the cluster as a whole, such as that all its load balancers are down.
+func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
 	verdict := v.verdictOf(c.cluster.Name)
 	for i := range hops {
 		hops[i].applyVerdict(verdict, service)
@@ -58,8 +69,7 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 		failUncheckedFamily(hops)
 	}
 
-	v.presumeUncheckedUp(c.cluster.Name, hops)
-	return hops, whyNone
+	v.assumeUncheckedUp(c.cluster.Name, hops)
 }
 
 // GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
@@ -106,7 +116,7 @@ func (v *View) gatewayHops(
 
 // isAllowedGateway reports whether clients may be sent to an address of a cluster's gateway.
 func (v *View) isAllowedGateway(c *discovery.Cluster, addr netip.Addr) bool {
-	if v.fit(addr) {
+	if v.isSafeAddr(addr) {
 		return true
 	}
 	// A cluster may route local clients to its own Pods and Services.
@@ -114,21 +124,16 @@ func (v *View) isAllowedGateway(c *discovery.Cluster, addr netip.Addr) bool {
 }
 
 // dropConflicting removes the addresses of a remote service that belong to something else in the local cluster, unless
-// the local record of the same service has them too. It returns Refused if it removes any, and otherwise whyNone.
-func (v *View) dropConflicting(
-	c *discovery.Cluster, service *discovery.Service, hops []Hop, whyNone locality.Reach,
-) ([]Hop, locality.Reach) {
+// the local record of the same service has them too.
+func (v *View) dropConflicting(c *discovery.Cluster, service *discovery.Service, hops []Hop) []Hop {
 	// Conflicts are known only for clients in the local cluster.
 	if len(v.live.Taken) == 0 || v.viewer.Cluster != v.live.Cluster || c.Name == v.viewer.Cluster {
-		return hops, whyNone
+		return hops
 	}
 
-	local := v.live.Table.Service(v.viewer.Cluster, service.Key())
-	kept := slices.DeleteFunc(hops, func(h Hop) bool {
-		return v.live.Taken.Has(h.Addr, h.Gateway, service) && !v.local.Names(local, h.Addr)
+	localService := v.live.Table.Service(v.viewer.Cluster, service.Key())
+	return slices.DeleteFunc(hops, func(h Hop) bool {
+		isUsedLocally := v.live.Taken.Has(h.Addr, h.Gateway, service)
+		return isUsedLocally && !v.local.Names(localService, h.Addr)
 	})
-	if len(kept) < len(hops) {
-		whyNone = locality.Refused
-	}
-	return kept, whyNone
 }

@@ -9,73 +9,13 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// Kind is the kind of a path.
-type Kind uint8
-
-// The kinds. Only Tunnel is encrypted.
-const (
-	None    Kind = iota
-	Local        // the Service itself
-	Direct       // its endpoints, over a shared network
-	Gateway      // a load balancer, node port, Ingress or Gateway
-	Tunnel
-)
-
-// Class is what the records say about the path to one cluster's export.
-type Class struct {
-	// Kind is the path that the viewer's clients take.
-	Kind Kind
-	// Entry is the path from other networks than the export's: Gateway or Tunnel, even if that has no address yet.
-	Entry Kind
-	// Gateways are those of Entry, as the viewer reaches them. An address may be a placeholder for a cluster that
-	// relays to the tunnel: see View.RelayAt.
-	Gateways []discovery.Gateway
-	// NeedsTunnel reports that the viewer's clients need their local tunnel, now or after the export has
-	// finished switching from a gateway to the tunnel.
-	NeedsTunnel bool
-
-	cluster       *discovery.Cluster // the exporting cluster
-	sharesNetwork bool               // the viewer is on that cluster's network
-}
-
-// Classify returns the kind of the path to an export.
-func (v *View) Classify(export discovery.Candidate) Class {
-	cluster := v.Record(export.Cluster)
-	s := export.Service
-	c := Class{
-		Entry:         Gateway,
-		Gateways:      cluster.GatewaysFor(s),
-		cluster:       cluster,
-		sharesNetwork: cluster.SharesNetwork(v.viewer.Network),
-	}
-	if s.Tunnel {
-		c.Entry = Tunnel
-		c.Gateways = v.local.TunnelOf(cluster)
-	}
-
-	// An external service with only host names is reached through gateways even from the local cluster.
-	hasOnlyHostNames := s.Kind == discovery.KindExternal && len(s.Endpoints) == 0 && len(s.Gateways) > 0
-	isLocal := v.isLocal(cluster)
-	switch {
-	case isLocal && !hasOnlyHostNames:
-		c.Kind = Local
-	case c.sharesNetwork && slices.ContainsFunc(s.Endpoints, func(e discovery.Endpoint) bool { return v.fit(e.Addr) }):
-		c.Kind = Direct
-	case len(c.Gateways) > 0:
-		c.Kind = c.Entry
-	}
-
-	c.NeedsTunnel = !isLocal && c.Kind != Direct && s.AcceptsTunnel() && len(cluster.Tunnel) > 0
-	return c
-}
-
 // Path is how clients reach an export now.
 type Path struct {
 	// Reach is the kind of the path, or why there is none.
 	Reach locality.Reach
 	// Addrs are those of a local Service, or of the endpoints on a shared network.
 	Addrs []netip.Addr
-	// Targets are the ports that have another number at Addrs: see TranslatedPorts.
+	// Targets maps a service port to the port on which Addrs listen, if the two differ.
 	Targets map[discovery.Port]uint16
 
 	// Hops are the usable addresses of the gateways or the tunnel. A direct path has them too, for their
@@ -91,19 +31,6 @@ type Path struct {
 
 	// Excluded reports that the export has gateways, and that security.requireTunnel keeps clients from them.
 	Excluded bool
-}
-
-// LacksFamily reports whether clients connect to addresses of the export, and none of them is in an IP family.
-func (p *Path) LacksFamily(v6 bool) bool {
-	isInFamily := func(addr netip.Addr) bool { return addr.Unmap().Is6() == v6 }
-	switch p.Reach {
-	case locality.ByService, locality.ByEndpoint:
-		return !slices.ContainsFunc(p.Addrs, isInFamily)
-	case locality.ByGateway:
-		return !slices.ContainsFunc(p.Hops, func(h Hop) bool { return isInFamily(h.Addr) })
-	default:
-		return false
-	}
 }
 
 // Resolve appends the path to each export of an entry to paths.
@@ -128,9 +55,9 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	}
 
 	// Even on a shared network, the gateways come first: they are the fallback, and provide the round-trip time.
-	p := v.entryPath(key, c, s, tunnelOnly)
+	p := v.gatewayOrTunnelPath(key, c, s, tunnelOnly)
 	if c.Kind == Direct {
-		addrs := slices.DeleteFunc(s.ServingEndpoints(), func(a netip.Addr) bool { return !v.fit(a) })
+		addrs := slices.DeleteFunc(s.ServingEndpoints(), func(a netip.Addr) bool { return !v.isSafeAddr(a) })
 		if len(addrs) > 0 {
 			p = Path{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
 		}
@@ -139,7 +66,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 		p.Reach = locality.NoAddress // the export needs no gateway once an endpoint is ready
 	}
 
-	p.Health = healthOf(&p, v.verdictOf(export.Cluster), s)
+	p.Health = exportHealth(&p, v.verdictOf(export.Cluster), s)
 	return p
 }
 
@@ -151,8 +78,8 @@ func localPath(s *discovery.Service) Path {
 	return Path{Reach: locality.ByService, Addrs: s.ServingEndpoints(), Targets: TranslatedPorts(s)}
 }
 
-// entryPath returns the path through an export's gateways or tunnel, whichever c.Entry names.
-func (v *View) entryPath(key discovery.Key, c Class, s *discovery.Service, tunnelOnly bool) Path {
+// gatewayOrTunnelPath returns the path through an export's gateways or tunnel, whichever it offers (c.Entry).
+func (v *View) gatewayOrTunnelPath(key discovery.Key, c Class, s *discovery.Service, tunnelOnly bool) Path {
 	hops, whyNone := v.serviceHops(c, s)
 	isForbidden := tunnelOnly && c.Entry == Gateway && !v.isLocal(c.cluster)
 	mayHaveHops := len(hops) > 0 || whyNone == locality.Unresolved
@@ -171,4 +98,17 @@ func (v *View) entryPath(key discovery.Key, c Class, s *discovery.Service, tunne
 	p.Hops = selectHops(hops, s)
 	p.Closed = v.closedPorts(c.cluster.Name, s, p.Hops)
 	return p
+}
+
+// LacksFamily reports whether clients connect to addresses of the export, and none of them is in an IP family.
+func (p *Path) LacksFamily(v6 bool) bool {
+	isInFamily := func(addr netip.Addr) bool { return addr.Unmap().Is6() == v6 }
+	switch p.Reach {
+	case locality.ByService, locality.ByEndpoint:
+		return !slices.ContainsFunc(p.Addrs, isInFamily)
+	case locality.ByGateway:
+		return !slices.ContainsFunc(p.Hops, func(h Hop) bool { return isInFamily(h.Addr) })
+	default:
+		return false
+	}
 }

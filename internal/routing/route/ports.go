@@ -1,22 +1,32 @@
 package route
 
-import (
-	"github.com/isthmus-dns/isthmus/discovery"
-)
+import "github.com/isthmus-dns/isthmus/discovery"
 
-// TranslatedPorts returns the ports of an external service whose endpoints listen on another number, each with that
-// number, such as 80 with 8080. Only the tunnel and virtual IPs can translate such a port. For other clients, the
-// record has a second port with the endpoints' number. The result is nil for most services.
-func TranslatedPorts(s *discovery.Service) (targets map[discovery.Port]uint16) {
-	if s.Kind != discovery.KindExternal || s.Pods == nil || len(s.Pods.Groups) == 0 {
+// TranslatedPorts returns the ports of an external service (an Istio ServiceEntry) whose target port differs from the
+// port itself, each with its target port. If clients connect to port 80 and the servers listen on 8080, the result maps
+// port 80 to 8080. It is empty for all other services.
+//
+// Such a port works only through the tunnel or a virtual IP, which forward it to the target port. Clients that get the
+// servers' addresses from DNS must connect to the target port themselves.
+func TranslatedPorts(s *discovery.Service) map[discovery.Port]uint16 {
+	if s.Kind != discovery.KindExternal {
 		return nil
 	}
 
-	targets = map[discovery.Port]uint16{}
-	for i, target := range s.Pods.Groups[0].Ports {
-		if i < len(s.Ports) && target != s.Ports[i].Port {
-			targets[s.Ports[i]] = target
+	// An external service has no Pods, but its record lists its servers in that field if a port is translated.
+	servers := s.Pods
+	if servers == nil || len(servers.Groups) == 0 {
+		return nil
+	}
+
+	// Servers are grouped by the ports on which they listen. Those of an external service all use the same ports.
+	targetPorts := servers.Groups[0].Ports // in the order of s.Ports
+
+	translated := map[discovery.Port]uint16{}
+	for i, port := range s.Ports {
+		if i < len(targetPorts) && targetPorts[i] != port.Port {
+			translated[port] = targetPorts[i]
 		}
 	}
-	return targets
+	return translated
 }

@@ -56,7 +56,7 @@ func (v *View) TunnelAddresses(cluster string) (addrs []string) {
 			addrs = append(addrs, net.JoinHostPort(g.Hostname, strconv.Itoa(int(g.Port))))
 		}
 		for _, addr := range g.Addresses {
-			if v.fit(addr) {
+			if v.isSafeAddr(addr) {
 				addrs = append(addrs, netip.AddrPortFrom(addr.Unmap(), g.Port).String())
 			}
 		}

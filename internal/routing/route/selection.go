@@ -28,9 +28,13 @@ func keepHealthiest(hops []Hop) []Hop {
 	return slices.DeleteFunc(hops, func(h Hop) bool { return h.rank() > best })
 }
 
-// rank orders hops by health, the best first. GatewayUnknown, which needs no check, ranks as GatewayUp.
-// GatewayUnchecked, which awaits one, follows, and then GatewayPartly and GatewayDown.
-func (h Hop) rank() locality.Gateway { return max(h.Health, locality.GatewayUp) }
+// rank orders hops by health, the best first. The order is GatewayUp, GatewayUnchecked, GatewayPartly, GatewayDown.
+func (h Hop) rank() locality.Gateway {
+	if h.Health == assumedUp {
+		return locality.GatewayUp
+	}
+	return h.Health
+}
 
 // dropReplaced removes the node ports on the old nodes of a rollout from each IP family that has a new node. The old
 // Pods can exit at any time, and the record would follow only a second later.
@@ -84,32 +88,4 @@ func limitPerFamily(hops []Hop) []Hop {
 		count6++
 		return count6 > MaxAddresses
 	})
-}
-
-// hasFailedFamily reports whether selectHops omits an IP family because its checks fail. An unchecked family may never
-// get a check, so it counts as missing instead.
-func hasFailedFamily(hops []Hop) bool {
-	v4, v6 := bestOfFamily(hops, ipv4), bestOfFamily(hops, ipv6)
-	hasBoth := v4 != noRank && v6 != noRank
-	return hasBoth && v4 != v6 && hasFailed(max(v4, v6))
-}
-
-// The IP families, as arguments of bestOfFamily.
-const (
-	ipv4 = false
-	ipv6 = true
-)
-
-// noRank stands for an IP family without addresses. It is below the rank of any hop.
-const noRank locality.Gateway = 0
-
-// bestOfFamily returns the best rank among the addresses of an IP family, or noRank.
-func bestOfFamily(hops []Hop, v6 bool) (best locality.Gateway) {
-	for _, h := range hops {
-		isBetter := best == noRank || h.rank() < best
-		if h.Addr.Unmap().Is6() == v6 && isBetter {
-			best = h.rank()
-		}
-	}
-	return best
 }

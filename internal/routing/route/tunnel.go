@@ -27,7 +27,7 @@ func (v *View) hasVirtualIP(key discovery.Key) bool {
 	case v.viewer.Cluster == "":
 		return false // the clients are outside all clusters
 	case v.viewer.Cluster != v.live.Cluster:
-		return true // the virtual IPs of a remote cluster are unknown, and presumed to exist
+		return true // the clients are in another cluster than this process, so their virtual IP is presumed to exist
 	case v.viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return false
 	}
@@ -36,7 +36,7 @@ func (v *View) hasVirtualIP(key discovery.Key) bool {
 	return v.live.Gateways != nil && len(v.live.Gateways.Ports[key]) > 0
 }
 
-// AwaitsVirtualIP reports whether the tunnel listens for a virtual IP that has no address.
+// AwaitsVirtualIP reports whether the tunnel is ready for a service, but its virtual IP is not allocated yet.
 func (v *View) AwaitsVirtualIP(key discovery.Key) bool {
 	return v.hasVirtualIP(key) && len(v.live.Gateways.VirtualIPs(key)) == 0
 }
@@ -46,9 +46,8 @@ func (c Class) IsTunnelOnly() bool { return c.Entry == Tunnel && (c.Kind == Tunn
 
 // IsTunnelled reports whether some cluster, healthy or not, exports a service through its tunnel.
 //
-// With security.requireTunnel, the gateways of such a service are not used. Endpoints on a shared network still are:
-// the viewer has a network only if its own configuration names one, and import.networks limits the clusters that may
-// claim it.
+// With security.requireTunnel, clients then get none of the service's plaintext gateways. They still get endpoints on
+// a shared network, because the local configuration opts into that network, and limits its clusters (import.networks).
 func (v *View) IsTunnelled(e *discovery.Entry) bool {
 	tunnelled := func(c discovery.Candidate) bool { return c.Service.Tunnel }
 	if slices.ContainsFunc(e.Candidates, tunnelled) {
@@ -74,25 +73,34 @@ func (v *View) Encrypted(export discovery.Candidate) (encrypted, ok bool) {
 	return c.Entry == Tunnel, len(c.Gateways) > 0
 }
 
-// Forwarding returns how the local tunnel forwards a connection to an export. reach is the clients' own path to the
-// export: with Gateway and Direct, the tunnel connects where they would. pinned says that the connection is for one
-// cluster or one member of a headless service, which a gateway cannot select.
+// Forwarding returns where the local tunnel sends a connection that it has accepted for an export. That is usually
+// the remote tunnel. If the export does not use one, the tunnel connects where the clients themselves would, which reach
+// says. pinned means that the connection is for one particular cluster, or one member of a headless service.
 func (v *View) Forwarding(export discovery.Candidate, reach locality.Reach, pinned bool) Kind {
 	c := v.Classify(export)
-	s := export.Service
+	if v.isLocal(c.cluster) {
+		return Local
+	}
+	if c.Entry == Tunnel {
+		return Tunnel
+	}
 
-	// The local tunnel may still get connections for a service that has moved to a gateway. If the service's owner
-	// chose the gateway's address, forwarding there would let clients bypass their own egress policy.
-	isUnsafe := v.viewer.RequireTunnel && reach == locality.ByGateway && slices.ContainsFunc(s.Gateways, isTenantChosen)
+	// A service's owner may be able to give its gateway any address. Forwarding there would let clients bypass their
+	// egress policy, so security.requireTunnel forbids it.
+	s := export.Service
+	usesGateway := reach == locality.ByGateway
+	isGatewayForbidden := usesGateway && v.viewer.RequireTunnel && slices.ContainsFunc(s.Gateways, isTenantChosen)
+
+	// While an export switches between a gateway and the tunnel, both work. The tunnel then takes the connections
+	// that the gateway cannot serve, which include pinned ones.
+	if s.Switching && (pinned || isGatewayForbidden) {
+		return Tunnel
+	}
 
 	switch {
-	case v.isLocal(c.cluster):
-		return Local
-	case c.Entry == Tunnel, s.Switching && (pinned || isUnsafe): // while switching, both gateway and tunnel work
-		return Tunnel
 	case reach == locality.ByEndpoint:
 		return Direct
-	case reach == locality.ByGateway && !isUnsafe:
+	case usesGateway && !isGatewayForbidden:
 		return Gateway
 	}
 	return None

@@ -6,9 +6,10 @@
 // clusters publish about themselves and their exports. A hop is one address by which a remote cluster is entered. The
 // watcher is the controller of Isthmus in each cluster, which also runs the health checks.
 //
-// Start reading in path.go. [View.Classify] reads only records, so that virtual IPs and status do not change with each
-// health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, health.go), and keeps the
-// best of them (selection.go). What only the tunnel needs is in tunnel.go and relays.go.
+// Start reading in class.go and path.go. [View.Classify] reads only records, so that virtual IPs and status do not
+// change with each health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, verdict.go),
+// keeps the best of them (selection.go), and judges the export as a whole (health.go). What only the tunnel needs is in
+// tunnel.go and relays.go.
 package route
 
 import (
@@ -19,11 +20,11 @@ import (
 
 // View is the clusterset as the clients of one cluster see it. It is immutable.
 type View struct {
-	viewer  discovery.Viewer
-	records []*discovery.Cluster
-	local   *discovery.Cluster    // the viewer's record
-	fit     func(netip.Addr) bool // see Fit
-	live    Live
+	viewer     discovery.Viewer
+	records    []*discovery.Cluster
+	local      *discovery.Cluster    // the viewer's record
+	isSafeAddr func(netip.Addr) bool // see Fit
+	live       Live
 }
 
 // Live is what one cluster's watchers have found out. Only hops and paths depend on it.
@@ -38,7 +39,7 @@ type Live struct {
 // New returns a viewer's view of the clusters' records, which are sorted by name.
 func New(viewer *discovery.Viewer, records []*discovery.Cluster, live Live) *View {
 	v := &View{viewer: *viewer, records: records, live: live}
-	v.fit = discovery.FitFrom(discovery.FindCluster(records, viewer.Cluster))
+	v.isSafeAddr = discovery.FitFrom(discovery.FindCluster(records, viewer.Cluster))
 	v.local = v.Record(viewer.Cluster)
 	return v
 }
@@ -55,7 +56,7 @@ func Of(table *discovery.Table, cluster string) *View {
 func (v *View) From(viewer *discovery.Viewer) *View {
 	other := New(viewer, v.records, v.live)
 	if viewer.Cluster == "" {
-		other.fit = v.fit
+		other.isSafeAddr = v.isSafeAddr
 	}
 	return other
 }
@@ -78,7 +79,7 @@ func (v *View) Record(cluster string) *discovery.Cluster {
 
 // Fit reports whether the viewer's clients may be sent to an address of a remote cluster. Link-local addresses
 // and the viewer's own Pod and Service CIDRs, for example, are unfit.
-func (v *View) Fit(a netip.Addr) bool { return v.fit(a) }
+func (v *View) Fit(a netip.Addr) bool { return v.isSafeAddr(a) }
 
 // IsHidden reports whether isthmus.dev/clients excludes the viewer's cluster. That cluster's agents never receive the export, so this
 // matters only for views from [View.From].
