@@ -17,7 +17,7 @@ func (s *Service) Trim() {
 		s.Failover.MaxRequests = min(s.Failover.MaxRequests, MaxRequestsPerEndpoint)
 	}
 
-	s.Ports = keepValid(s.Ports, MaxPorts, Port.validate)
+	s.trimPorts()
 	s.ClusterIPs = truncate(s.ClusterIPs, MaxAddresses)
 	s.Endpoints = keepValid(s.Endpoints, MaxEndpoints, Endpoint.validate)
 	s.Counts = truncate(s.Counts, MaxZones)
@@ -36,6 +36,31 @@ func (s *Service) Trim() {
 	}
 	if s.Check.validate() != nil {
 		s.Check = nil
+	}
+}
+
+// trimPorts drops invalid and excess ports. Groups of Pods list their target ports in the order of s.Ports, so they
+// must lose the invalid ones too.
+func (s *Service) trimPorts() {
+	if s.Pods != nil {
+		trimTargetPorts(s.Pods.Groups, s.Ports)
+	}
+	for _, subset := range s.Subsets {
+		trimTargetPorts(subset.Groups, s.Ports)
+	}
+	s.Ports = keepValid(s.Ports, MaxPorts, Port.validate)
+}
+
+// trimTargetPorts keeps only the target ports that belong to a valid one of the service's ports.
+func trimTargetPorts(groups []PodGroup, ports []Port) {
+	for g := range groups {
+		var kept []uint16
+		for i, target := range groups[g].Ports {
+			if i < len(ports) && ports[i].validate() == nil {
+				kept = append(kept, target)
+			}
+		}
+		groups[g].Ports = truncate(kept, MaxPorts)
 	}
 }
 
