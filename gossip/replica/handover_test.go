@@ -16,7 +16,7 @@ import (
 
 // TestHandOver moves a name between two running clusters, and repeats each command as a script might.
 func TestHandOver(t *testing.T) {
-	for name, claims := range map[string][2]store.Claim{
+	for name, claims := range map[string][2]store.ClusterID{
 		"own uids":     {{UID: "blue"}, {UID: "green"}},
 		"declared uid": {{UID: "git", Instance: "blue"}, {UID: "git", Instance: "green"}},
 	} {
@@ -46,7 +46,7 @@ func TestHandOver(t *testing.T) {
 				done, err := handOver.Do(within(t))
 				require.NoError(t, err)
 				require.False(t, done.Already)
-				require.Equal(t, claims[1-to], store.Claim{UID: done.UID, Instance: done.Instance})
+				require.Equal(t, claims[1-to], store.ClusterID{UID: done.UID, Instance: done.Instance})
 				awaitHolder(to)
 
 				late := retirement(p, west)

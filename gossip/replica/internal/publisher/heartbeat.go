@@ -53,7 +53,7 @@ func (p *Publisher) sendHeartbeat() error {
 	if err != nil {
 		return err
 	}
-	if err := p.config.Store.Publish(h, nil, nil); err != nil { // without parts, only the head changes
+	if err := p.config.Store.PublishHeartbeat(h); err != nil {
 		return err
 	}
 	p.announce(&wire.Announcement{Head: h.Bare()}) // without the certificate chain

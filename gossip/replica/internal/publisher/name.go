@@ -54,7 +54,7 @@ func (n *Name) Claim(c *discovery.Cluster) {
 		return // a cluster does not change its uid
 	}
 
-	err := n.Store.Claim(store.Claim{UID: c.UID, Instance: c.Instance})
+	err := n.Store.SetLocal(store.ClusterID{UID: c.UID, Instance: c.Instance})
 	if conflict, ok := errors.AsType[*store.ConflictError](err); ok {
 		n.ReportConflict(conflict)
 	}

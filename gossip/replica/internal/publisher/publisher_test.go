@@ -230,7 +230,7 @@ func TestNothingIsPublishedAfterAnUnnoticedEnd(t *testing.T) {
 func TestPublishOnAnotherPartIsRefused(t *testing.T) {
 	s, content := storetest.New(t, "east", nil), parttest.Records(t, parttest.Service("user", 1))
 	h := parttest.Sign(t, s.Identity, &wire.Head{Epoch: 1, Seq: 2}, content)
-	require.ErrorIs(t, s.Publish(h, nil, nil), store.ErrDeposed, "a heartbeat of nothing")
+	require.ErrorIs(t, s.PublishHeartbeat(h), store.ErrDeposed, "a heartbeat of nothing")
 	require.ErrorIs(t, s.Publish(h, parttest.Records(t, parttest.Service("other", 1)), content), store.ErrDeposed)
 	require.NoError(t, s.Publish(h, part.Empty, content))
 }

@@ -64,7 +64,7 @@ func (n *Name) takenByTwin() error {
 	}
 
 	ours, theirs := n.Tenure(), store.TenureOf(twin.conflict.Head.Head)
-	if !theirs.Precedes(ours) {
+	if !theirs.HasPriorityOver(ours) {
 		return nil
 	}
 	if ours.WasHandedTo(theirs) {

@@ -3,17 +3,15 @@ package store
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
-// A version enters the store in one of three ways: Accept takes an announcement, Receive and Adopt take a whole part,
-// and Publish takes what the local leader has signed.
+// This file processes announcements, the messages that spread each new version and heartbeat. A received head is a
+// *wire.Head until its signature is verified, and a *part.Head afterwards.
 
 // Outcome is the result of processing an announcement.
 type Outcome int
@@ -37,8 +35,7 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 		return nil, Old, err
 	}
 
-	// Of a cluster that the import rules deny, the store keeps only a retirement, because the cluster could still use
-	// the tunnel. A denied head thus matters only if it may undo a stored retirement: see undoesRetirement below.
+	// A cluster that the import rules deny is ignored, unless its head may undo a stored retirement.
 	isDenied := s.denies(unverified)
 	if isDenied && !s.Retired(unverified.Cluster) {
 		s.Refused(unverified.Cluster, part.ErrDenied)
@@ -63,11 +60,15 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	defer c.mu.Unlock()
 
 	current := c.state.Load()
-	undoesRetirement := isDenied && s.checkConflict(current, h) == nil && h.NewerThan(current.head)
-	if undoesRetirement {
-		s.drop(c, h.Cluster) // removes the retirement; isNewer then refuses the denied head
+	if isDenied {
+		s.dropUndoneRetirement(c, h) // applyAnnouncement still refuses the head itself
 	}
-	if newer, err := s.isNewer(current, h); !newer {
+	return s.applyAnnouncement(c, current, h, a.Delta)
+}
+
+// applyAnnouncement applies a verified head and its delta, which may be nil, to a locked cluster.
+func (s *Store) applyAnnouncement(c *cluster, current *state, h *part.Head, d *wire.Delta) (*part.Head, Outcome, error) {
+	if ok, err := s.shouldStore(current, h); !ok {
 		return nil, Old, err
 	}
 
@@ -77,7 +78,7 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 		return h, Beat, nil
 	}
 
-	next, err := s.nextPart(current, h, a.Delta)
+	next, err := s.nextPart(current, h, d)
 	if next == nil {
 		return h, Gap, err
 	}
@@ -137,9 +138,9 @@ func (s *Store) isDuplicate(unverified *wire.Head) bool {
 	return bytes.Equal(unverified.Root, stored.Root) && unverified.Heartbeat <= stored.Heartbeat
 }
 
-// isNewer reports whether a head should replace the stored head of a locked cluster. If the cluster was dropped as
-// unreachable, its last head (forgotten) counts instead. It returns an error if the head contradicts the stored one.
-func (s *Store) isNewer(current *state, h *part.Head) (bool, error) {
+// shouldStore reports whether a head should replace the stored head of a locked cluster. It returns an error if the
+// two contradict each other.
+func (s *Store) shouldStore(current *state, h *part.Head) (bool, error) {
 	if err := s.checkConflict(current, h); err != nil {
 		return false, err
 	}
@@ -147,88 +148,19 @@ func (s *Store) isNewer(current *state, h *part.Head) (bool, error) {
 		return false, nil
 	}
 
-	// A head of another cluster with the same name has passed checkConflict, so it takes over the name.
-	stored := cmp.Or(current.head, current.forgotten)
-	return stored == nil || !SameCluster(stored.Head, h.Head) || h.NewerThan(stored), nil
+	// A cluster that was dropped as unreachable returns only with a head that is newer than its last one.
+	last := cmp.Or(current.head, current.forgotten)
+	if last != nil && SameCluster(last.Head, h.Head) {
+		return h.NewerThan(last), nil
+	}
+	return true, nil // the name is new, or checkConflict has allowed another cluster to take it over
 }
 
-// Receive reads a part in chunks until io.EOF, and verifies each bucket as it completes. It returns the part for Adopt
-// or, if the stream is interrupted, the partial result with the error. A bucket is a group of records with a hash of
-// its own. base supplies the buckets that need not be sent.
-func (s *Store) Receive(base *part.Part, next func() (*wire.PullResponse, error)) (*part.Head, *part.Part, error) {
-	// The first chunk has the head.
-	chunk, err := next()
-	if err != nil {
-		return nil, nil, err
-	}
-	unverified, err := s.parseHead(chunk.Head)
-	if err != nil {
-		return nil, nil, err
-	}
-	h, err := part.Verify(s.Identity, unverified, chunk.Head)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	transfer, err := part.Receive(h, chunk, base, s.Limits.RecordBytes)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	for {
-		chunk, err := next()
-		if errors.Is(err, io.EOF) {
-			p, err := transfer.Finish()
-			return h, p, err
-		}
-		if err != nil {
-			return h, transfer.Partial(), err
-		}
-		if err := transfer.Add(chunk.Items); err != nil {
-			return nil, nil, err
-		}
-	}
-}
-
-// Adopt commits a whole part from a pull or a snapshot. It returns Applied or Old.
-func (s *Store) Adopt(h *part.Head, p *part.Part) (Outcome, error) {
-	c, err := s.lockCluster(h.Cluster)
-	if err != nil {
-		return Old, err
-	}
-	defer c.mu.Unlock()
-
-	if newer, err := s.isNewer(c.state.Load(), h); !newer {
-		return Old, err
-	}
-	s.commit(c, h, p)
-	return Applied, nil
-}
-
-// Publish commits the local cluster's next version: from is the old part, and to the new one. For a heartbeat, both
-// are nil. It fails if the cluster is retired, if a peer has delivered a newer head, or if from is no longer current.
-func (s *Store) Publish(h *part.Head, from, to *part.Part) error {
-	c, err := s.lockCluster(h.Cluster)
-	if err != nil {
-		return err
-	}
-	defer c.mu.Unlock()
-
+// dropUndoneRetirement removes the stored retirement of a locked, denied cluster if h shows that the cluster is back.
+// The store keeps the retirements even of denied clusters, because these could otherwise still use the tunnel.
+func (s *Store) dropUndoneRetirement(c *cluster, h *part.Head) {
 	current := c.state.Load()
-	isHeartbeat := to == nil
-	lacksHead := isHeartbeat && current.head == nil
-	hasOutdatedBase := !isHeartbeat && from != current.part
-	switch {
-	case current.head != nil && current.head.Retired && SameCluster(current.head.Head, h.Head):
-		return ErrRetired
-	case !h.NewerThan(current.head), lacksHead, hasOutdatedBase:
-		return ErrDeposed
-	case isHeartbeat:
-		s.applyHeartbeat(c, h)
-	default:
-		s.commit(c, h, to)
+	if s.checkConflict(current, h) == nil && h.NewerThan(current.head) {
+		s.drop(c, h.Cluster)
 	}
-
-	s.MarkSeen(h.Cluster)
-	return nil
 }

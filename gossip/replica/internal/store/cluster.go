@@ -24,14 +24,13 @@ type state struct {
 	// cluster.
 	forgotten *part.Head
 
-	part          *part.Part      // all records that the cluster publishes
-	selection     *part.Selection // the records that are in the table
-	reservedBytes int             // the most memory that the part and the selection can need
-	savedBytes    int             // reserved memory that deduplication and compression leave to other clusters
+	part      *part.Part      // all records that the cluster publishes
+	selection *part.Selection // the records that are in the table
+	memory    clusterMemory   // what the part and the selection take
 
 	receivedAt     time.Time // when the head arrived, by announcement or pull
 	untrustedSince time.Time // when the signer's CA was found removed; zero while it is trusted
-	throttledUntil time.Time // deltas are ignored until then; see overQuotaInterval
+	throttledUntil time.Time // deltas are ignored until then, because the cluster exceeds its quota
 	// delay is how long the last change took from the publisher to the table, including the skew of their clocks. It is
 	// zero before the first change.
 	delay time.Duration

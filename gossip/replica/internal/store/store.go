@@ -9,8 +9,8 @@
 // Each new leader of a cluster takes a higher epoch. A pull fetches a part from a peer when no delta applies.
 //
 // Start at [Store.Accept] in accept.go. It refuses contradictory heads (conflict.go), makes the new version current
-// (commit.go), and writes the records that the rules accept (policy.go) to the table (table.go). sweep.go drops
-// clusters that are gone.
+// (commit.go), and writes the records that the rules accept (policy.go) to the table (table.go). memory.go divides
+// the memory among the clusters, and sweep.go drops those that are gone.
 package store
 
 import (
@@ -18,7 +18,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -53,13 +52,15 @@ type Config struct {
 type Store struct {
 	Config
 	clusters *xsync.MapOf[string, *cluster] // by name; entries are never removed
-	local    atomic.Pointer[Claim]          // the local cluster's identity; nil before Claim
+	local    atomic.Pointer[ClusterID]      // nil before SetLocal
 	members  atomic.Pointer[members]        // nil before SetMembers
 	rules    atomic.Pointer[part.Import]
-
-	memoryMu   sync.Mutex   // held while a cluster reserves its share of the memory
-	memoryUsed atomic.Int64 // reservedBytes minus savedBytes, summed over all clusters
+	memory   totalMemory
 }
+
+// memoryPerEntry sizes the table's cache of records that are prepared for DNS answers: one entry for this many bytes of
+// Limits.Memory. With its routing decisions, an entry takes about half of that.
+const memoryPerEntry = 1536
 
 // New creates an empty store.
 func New(c Config) *Store {
@@ -67,7 +68,6 @@ func New(c Config) *Store {
 	if c.Limits == (part.Limits{}) {
 		c.Limits = DefaultLimits()
 	}
-	// The table caches one unpacked entry for every memoryPerEntry bytes of the memory limit.
 	c.Table.LimitEntries(c.Limits.Memory / memoryPerEntry)
 
 	if c.Joined == nil {
@@ -95,28 +95,6 @@ func (s *Store) Get(cluster string) (*part.Head, *part.Part) {
 
 // Head returns a cluster's head, nil if it is unknown.
 func (s *Store) Head(cluster string) *part.Head { return s.stateOf(cluster).head }
-
-// Retired reports whether a cluster was retired and has not come back.
-func (s *Store) Retired(cluster string) bool {
-	h := s.Head(cluster)
-	return h != nil && h.Retired
-}
-
-// Retirements returns the heads of the retired remote clusters, the latest first.
-func (s *Store) Retirements() (out []*part.Head) {
-	for name, c := range s.clusters.Range {
-		if h := c.state.Load().head; h != nil && h.Retired && !s.isLocal(name) {
-			out = append(out, h)
-		}
-	}
-
-	// An epoch follows the Unix time in milliseconds, and each retirement adds RetireStep. The modulo removes
-	// these steps, so that the epochs of different clusters compare by time.
-	slices.SortFunc(out, func(a, b *part.Head) int {
-		return cmp.Or(cmp.Compare(b.Epoch%RetireStep, a.Epoch%RetireStep), strings.Compare(a.Cluster, b.Cluster))
-	})
-	return out
-}
 
 // LastHead returns a cluster's head, also if the cluster is forgotten: dropped after being unreachable for too long.
 func (s *Store) LastHead(cluster string) (h *part.Head, forgotten bool) {

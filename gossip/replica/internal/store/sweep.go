@@ -2,13 +2,10 @@ package store
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/gossip/part"
-	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 const (
@@ -21,10 +18,6 @@ const (
 
 	// sweepInterval is the longest that an expired cluster waits to be dropped.
 	sweepInterval = time.Minute
-
-	// caRemovalGrace is how long a part stays after its CA was removed. Its cluster signs again as soon as it has a new
-	// certificate, and Secrets take some minutes to reach all Pods.
-	caRemovalGrace = 10 * time.Minute
 )
 
 // Sweeper drops clusters that are permanently gone. Each watcher and agent runs one. It is not safe for concurrent use.
@@ -32,12 +25,11 @@ type Sweeper struct {
 	Store     *Store
 	Forget    func() time.Duration      // how long a cluster may be unreachable
 	GatewayUp func(cluster string) bool // reports whether one of its gateways is up
-	// Partitioned is set if most clusters became unreachable at the same time, which means that the local cluster is
-	// partitioned.
+	// Partitioned is a result of the last sweep: most remote clusters became unreachable at the same time, so it is
+	// probably the local cluster that is cut off.
 	Partitioned bool
 
-	verifiedCAs  any  // the CA bundle with which all heads were last verified
-	hasUntrusted bool // some heads no longer chain to a trusted CA
+	lastCACheck caCheck
 }
 
 // Dropped is a cluster that is gone.
@@ -73,12 +65,9 @@ func (w *Sweeper) Sweep() (gone []Dropped) {
 	now := time.Now()
 	forget := w.Forget()
 
-	if roots := w.Store.Identity.Roots(); roots != w.verifiedCAs || w.hasUntrusted {
-		w.verifiedCAs = roots
-		for _, cluster := range w.dropUntrusted(now) {
-			w.Store.Log.Warn("cluster dropped: its CA is no longer trusted", "event", "cluster-left", "cluster", cluster)
-			gone = append(gone, Dropped{cluster, "root"})
-		}
+	for _, cluster := range w.dropUntrusted(now) {
+		w.Store.Log.Warn("cluster dropped: its CA is no longer trusted", "event", "cluster-left", "cluster", cluster)
+		gone = append(gone, Dropped{cluster, "root"})
 	}
 
 	// Memory may have become free for services that were left out.
@@ -97,42 +86,63 @@ func (w *Sweeper) Sweep() (gone []Dropped) {
 
 // forgetUnreachable forgets the clusters that have been unreachable for too long. It forgets none while the local
 // cluster is the one that is cut off.
-//
-// With two clusters, no third one shows which is partitioned. The remote one is dropped if the local watchers see each
-// other and none of its gateways is up. Its names are unusable then, and return with its next heartbeat.
 func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone []string) {
-	var ages []time.Duration // for each active remote cluster, the time since its last activity
-	seesLocalLeader := false
+	seen := w.measureReachability(now, forget)
+	wasPartitioned := w.Partitioned
+	_, w.Partitioned = locality.Judge(seen.ages) // whether most remote clusters became unreachable together
+
+	switch {
+	case w.isOnlyRemoteDead(seen):
+		w.Partitioned = false
+	case w.Partitioned:
+		return nil
+	case wasPartitioned:
+		return nil // the partition has just ended, and some clusters are seen again later than others
+	}
+
+	for _, cluster := range seen.expired {
+		if w.Store.Forget(cluster, now.Add(-forget)) { // false if it was seen meanwhile
+			gone = append(gone, cluster)
+		}
+	}
+	slices.Sort(gone)
+	return gone
+}
+
+// reachability says how recently the clusters were seen.
+type reachability struct {
+	ages            []time.Duration // for each active remote cluster, the time since its last activity
+	expired         []string        // the remote clusters that have been unreachable for too long
+	seesLocalLeader bool            // the local cluster's heartbeats arrive
+}
+
+func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) (seen reachability) {
 	for name, c := range w.Store.clusters.Range {
 		age := now.Sub(c.lastActivity())
 		if w.Store.isLocal(name) {
-			seesLocalLeader = age < locality.SilentAfter
+			seen.seesLocalLeader = age < locality.SilentAfter
 			continue
 		}
 		if !c.state.Load().isActive() { // retired clusters send no heartbeats
 			continue
 		}
 
-		ages = append(ages, age)
+		seen.ages = append(seen.ages, age)
 		if age >= forget {
-			gone = append(gone, name)
+			seen.expired = append(seen.expired, name)
 		}
 	}
+	return seen
+}
 
-	wasPartitioned := w.Partitioned
-	_, w.Partitioned = locality.Judge(ages) // whether most remote clusters became unreachable together
-	isOnlyRemoteDead := len(ages) == 1 && len(gone) == 1 && seesLocalLeader && !w.GatewayUp(gone[0])
-	if isOnlyRemoteDead {
-		w.Partitioned = false
-	} else if w.Partitioned || wasPartitioned {
-		// Skip the first sweep after a partition too, because some clusters are seen again later than others.
-		return nil
+// isOnlyRemoteDead decides for a clusterset of two, where no third cluster shows which one is cut off. The remote one
+// counts as dead if the local watchers see each other and none of its gateways is up. Its names are unusable then, and
+// return with its next heartbeat.
+func (w *Sweeper) isOnlyRemoteDead(seen reachability) bool {
+	if len(seen.ages) != 1 || len(seen.expired) != 1 {
+		return false
 	}
-
-	// Forget checks again under the cluster's lock, and keeps a cluster that was seen meanwhile.
-	gone = slices.DeleteFunc(gone, func(cluster string) bool { return !w.Store.Forget(cluster, now.Add(-forget)) })
-	slices.Sort(gone)
-	return gone
+	return seen.seesLocalLeader && !w.GatewayUp(seen.expired[0])
 }
 
 // lastActivity returns when a cluster's head or its last message arrived, whichever is later.
@@ -160,70 +170,4 @@ func (s *Store) Forget(cluster string, since time.Time) bool {
 	s.drop(c, cluster)
 	c.updateState(func(next *state) { next.forgotten = last })
 	return true
-}
-
-// dropRevoked drops the parts that a revoked key has signed, because a thief may have written them. The local part
-// stays.
-func (w *Sweeper) dropRevoked() (gone []Dropped) {
-	for _, revocation := range w.Store.Identity.Ledger().Revocations() {
-		name := revocation.Cluster
-		c, ok := w.Store.clusters.Load(name)
-		if !ok || w.Store.isLocal(name) {
-			continue
-		}
-
-		c.mu.Lock()
-		current := c.state.Load()
-		if w.isRevoked(current.forgotten) { // a thief's head must not keep the real cluster's heads out
-			c.updateState(func(next *state) { next.forgotten = nil })
-		}
-		if w.isRevoked(current.head) {
-			w.Store.drop(c, name)
-			w.Store.Log.Warn("cluster dropped: its certificate was revoked", "event", "cluster-left", "cluster", name)
-			gone = append(gone, Dropped{name, "revoked"})
-		}
-		c.mu.Unlock()
-	}
-	return gone
-}
-
-func (w *Sweeper) isRevoked(h *part.Head) bool {
-	if h == nil {
-		return false
-	}
-	_, err := part.Verify(w.Store.Identity, h.Head, h.Signed)
-	return errors.Is(err, ledger.ErrRevoked)
-}
-
-// dropUntrusted drops the remote parts whose CA was removed from the bundle, for example after a key theft. It waits
-// for caRemovalGrace, so that their clusters can sign with a new certificate.
-func (w *Sweeper) dropUntrusted(now time.Time) (gone []string) {
-	w.hasUntrusted = false
-	for _, h := range w.Store.Heads() {
-		if w.Store.isLocal(h.Cluster) {
-			continue
-		}
-
-		_, verifyErr := part.Verify(w.Store.Identity, h.Head, h.Signed)
-		c, err := w.Store.lockCluster(h.Cluster)
-		if err != nil {
-			continue // the cluster is unknown
-		}
-
-		switch current := c.state.Load(); {
-		case current.head != h: // the head was replaced or dropped meanwhile
-		case verifyErr == nil:
-			c.updateState(func(next *state) { next.untrustedSince = time.Time{} })
-		case current.untrustedSince.IsZero(): // the grace period starts
-			w.hasUntrusted = true
-			c.updateState(func(next *state) { next.untrustedSince = now })
-		case now.Sub(current.untrustedSince) < caRemovalGrace:
-			w.hasUntrusted = true
-		default:
-			w.Store.drop(c, h.Cluster)
-			gone = append(gone, h.Cluster)
-		}
-		c.mu.Unlock()
-	}
-	return gone
 }

@@ -14,6 +14,10 @@ import (
 // milliseconds; 100,000 services would take half a second.
 const applyBatchSize = 1000
 
+// overQuotaInterval is the minimum time between updates of a cluster that exceeds its quotas, because each compares all
+// of its services.
+const overQuotaInterval = 5 * time.Second
+
 // applyToTable updates the table with the records of a locked cluster's part that the import rules accept.
 func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	if s.KeepLocal && s.isLocal(h.Cluster) && h.Items == 0 {
@@ -26,11 +30,7 @@ func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 
 	// Reserve the memory before the table uses it, because other clusters may be applied at the same time.
 	previous := c.state.Load()
-	s.memoryMu.Lock()
-	selection, reserved := s.Select(h.Cluster, to)
-	c.updateState(func(next *state) { next.reservedBytes = reserved })
-	s.memoryUsed.Add(int64(reserved - previous.reservedBytes))
-	s.memoryMu.Unlock()
+	selection := s.selectAndReserve(c, h.Cluster, to)
 
 	update := selection.Since(previous.selection, func(key string, why error) { s.reportOmission(h.Cluster, key, why) })
 	s.fillMembers(h.Cluster, update.Services) // completes the endpoints of large local headless services
@@ -40,15 +40,10 @@ func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
 	}
 	joined := s.applyInBatches(update, previous.head, h)
 
-	// A cluster counts in memoryUsed with reserved minus saved, but at least with its stored part. The savings come
-	// from deduplication (Table.Saved) and compression (to.Saved), and replace those of the previous version.
-	storedBytes := to.Bytes - to.Saved
-	saved := min(s.Table.Saved(h.Cluster)+to.Saved, reserved-storedBytes)
-	s.memoryUsed.Add(int64(previous.savedBytes - saved))
-
+	memory := s.returnSavings(c, h.Cluster, to) // the table may need less than was reserved
 	c.updateState(func(next *state) {
 		next.selection = selection
-		next.savedBytes = saved
+		next.memory = memory
 		next.throttledUntil = time.Time{}
 		if selection.LeftOut > 0 {
 			next.throttledUntil = time.Now().Add(overQuotaInterval)
@@ -90,8 +85,7 @@ func (s *Store) removeFromTable(c *cluster, name string) {
 
 	c.updateState(func(next *state) {
 		next.selection = empty
-		next.reservedBytes = 0
-		next.savedBytes = 0
+		next.memory = clusterMemory{}
 	})
-	s.memoryUsed.Add(int64(previous.savedBytes - previous.reservedBytes))
+	s.memory.release(previous.memory)
 }

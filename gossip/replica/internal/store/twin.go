@@ -10,50 +10,29 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
-// Twins are clusters with the same name and the same declared uid, such as two that were built from one Git repository.
-// Their heads differ in the instance: the uid that a cluster would have if it declared none. Epochs still order all
-// their versions, and tenures decide which twin may publish.
-//
-// Epochs follow the Unix time in milliseconds, and each retirement adds RetireStep, which equals 34 years. So two
-// epochs that are more than half a step apart reveal a retirement.
+// Twins are clusters whose configurations declare the same name and uid, such as a blue and a green cluster that were
+// built from one Git repository. Their heads differ in the instance: the uid that a cluster would have if it declared
+// none. The store has the part of only one twin, normally of the one that took the name first.
 
-// Tenure is an instance's claim to its cluster's name.
-type Tenure struct {
-	Instance string
-	Since    uint64 // the epoch in which the instance took the name; 0 if it never has
-}
+// checkTwin refuses the head of a twin, unless it may replace the stored head, which is the other twin's.
+func checkTwin(current *state, h *part.Head) error {
+	stored, incoming := TenureOf(current.head.Head), TenureOf(h.Head)
 
-// TenureOf returns the claim of a head's publisher.
-func TenureOf(w *wire.Head) Tenure {
-	return Tenure{Instance: cmp.Or(w.Instance, w.Uid), Since: w.Tenure}
-}
-
-// Precedes reports whether t is the better claim. That is the older one, unless an operator has handed the name over
-// since.
-func (t Tenure) Precedes(other Tenure) bool {
-	switch {
-	case other.Since == 0, RetirementBetween(other.Since, t.Since):
-		return true
-	case RetirementBetween(t.Since, other.Since):
-		return false
-	case t.Since != other.Since:
-		return t.Since < other.Since
+	// Only the age of the stored head shows whether its cluster is alive: both twins renew cluster.lastSeen.
+	isUnreachable := time.Since(current.receivedAt) >= locality.SilentAfter
+	isEitherRetired := current.head.Retired || h.Retired
+	mayReplace := isUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
+	if mayReplace && h.Epoch > current.head.Epoch {
+		return nil
 	}
-	return t.Instance < other.Instance
+
+	text := fmt.Sprintf("two clusters declare the same name and uid: %s is the instance %q, not %q",
+		h.Cluster, Truncate(stored.Instance), Truncate(incoming.Instance))
+	return &ConflictError{Head: h, IsTwin: true, text: text}
 }
 
-// WasHandedTo reports whether a retirement has ended t in favour of other. The distance of their epochs does not prove
-// that: t may have begun after a retirement of which its cluster did not know. So t must also be earlier by the clock,
-// which is what remains of an epoch without the RetireSteps.
-func (t Tenure) WasHandedTo(other Tenure) bool {
-	// The remainder is the time from t to other. If that is negative, it wraps around into the step's upper half.
-	isEarlierByClock := (other.Since-t.Since)%RetireStep < RetireStep/2
-	return t.Since != 0 && RetirementBetween(t.Since, other.Since) && isEarlierByClock
-}
-
-// RetirementBetween reports whether the name was retired between two of its epochs. Nothing else raises an epoch so
-// far.
-func RetirementBetween(earlier, later uint64) bool { return later > earlier+RetireStep/2 }
+// SameCluster reports whether two heads of one name come from the same cluster.
+func SameCluster(a, b *wire.Head) bool { return a.Uid == b.Uid && !areTwins(a, b) }
 
 // areTwins reports whether two heads of one name come from twins. Older releases publish no tenure, and cannot be told
 // apart.
@@ -61,20 +40,40 @@ func areTwins(a, b *wire.Head) bool {
 	return a.Uid == b.Uid && a.Tenure != 0 && b.Tenure != 0 && TenureOf(a).Instance != TenureOf(b).Instance
 }
 
-// SameCluster reports whether two heads of one name come from the same cluster.
-func SameCluster(a, b *wire.Head) bool { return a.Uid == b.Uid && !areTwins(a, b) }
+// Tenure says since when an instance has had its cluster name.
+type Tenure struct {
+	Instance string
+	Since    uint64 // the epoch in which the instance took the name; 0 if it never has
+}
 
-// checkTwin refuses the head of a twin, unless it may replace the cluster whose part we have.
-func checkTwin(current *state, h *part.Head) error {
-	holder, twin := TenureOf(current.head.Head), TenureOf(h.Head)
-	// lastSeen would not do: the twin's announcements renew it too.
-	isSilent := time.Since(current.receivedAt) >= locality.SilentAfter
-	mayReplace := isSilent || current.head.Retired || h.Retired || twin.Precedes(holder)
-	if mayReplace && h.Epoch > current.head.Epoch {
-		return nil
+// TenureOf returns the tenure of the cluster that has published a head.
+func TenureOf(w *wire.Head) Tenure {
+	return Tenure{Instance: cmp.Or(w.Instance, w.Uid), Since: w.Tenure}
+}
+
+// HasPriorityOver reports whether the name belongs to t's instance rather than to the other one. The older tenure has
+// priority, unless a retirement (`isthmus retire`) has ended it.
+func (t Tenure) HasPriorityOver(other Tenure) bool {
+	switch {
+	case other.Since == 0:
+		return true // the other instance never had the name
+	case RetirementBetween(other.Since, t.Since):
+		return true // the other tenure has ended
+	case RetirementBetween(t.Since, other.Since):
+		return false // t has ended
+	case t.Since != other.Since:
+		return t.Since < other.Since
+	}
+	return t.Instance < other.Instance // all watchers must break a tie in the same way
+}
+
+// WasHandedTo reports whether t's instance had the name, was retired, and was then succeeded by the other one.
+func (t Tenure) WasHandedTo(other Tenure) bool {
+	if t.Since == 0 || !RetirementBetween(t.Since, other.Since) {
+		return false
 	}
 
-	text := fmt.Sprintf("two clusters declare the same name and uid: %s is the instance %q, not %q",
-		h.Cluster, Truncate(holder.Instance), Truncate(twin.Instance))
-	return &ConflictError{Head: h, IsTwin: true, text: text}
+	// A new cluster that has published before it learned of an old retirement also has an epoch below that retirement.
+	// It was never retired itself, which shows in that its tenure began later by the clock.
+	return inClockOrder(t.Since, other.Since)
 }
