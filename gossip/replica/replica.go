@@ -58,7 +58,7 @@ type Config struct {
 	// Forget is how long a remote cluster may be unreachable before it is dropped. Zero: DefaultForget.
 	Forget time.Duration
 	// UIDLost is appended to the error about a cluster name conflict. It gives the remedy if peers know the local
-	// cluster under a lost uid.
+	// cluster under a lost uid. It is empty on Kubernetes.
 	UIDLost string
 	// File is the watcher's configuration, for errors that say how to retire a cluster.
 	File string
@@ -141,7 +141,12 @@ func New(c Config) (*Replica, error) {
 		KeepLocal: c.IsNeeded != nil,
 	})
 	r.store.SetImport(&c.Import)
-	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
+	r.name = &publisher.Name{
+		Store:         r.store,
+		ConfigFile:    c.File,
+		OnKubernetes:  c.UIDLost == "", // only a watcher without Kubernetes keeps its uid in a file that can be lost
+		LostUIDRemedy: c.UIDLost,
+	}
 
 	r.exchange = exchange.New(exchange.Config{
 		Store:         r.store,
@@ -155,7 +160,7 @@ func New(c Config) (*Replica, error) {
 		DialRelay:     c.DialRelay,
 		TunnelProblem: c.TunnelProblem,
 		Ready:         r.Ready,
-		Holder:        r.name.Holder,
+		Holder:        r.name.TakenBy,
 	})
 
 	r.stream = stream.New(stream.Config{
@@ -237,7 +242,7 @@ func (r *Replica) recordPeerRefusal(member, cluster string, err error) {
 	_, sender, _ := strings.Cut(member, ".")
 	if conflict, ok := errors.AsType[*store.ConflictError](err); ok && cluster == r.cluster {
 		// Once we publish, only a third cluster can confirm that a cluster with another uid owns the name.
-		if conflict.IsTwin || sender != cluster || !r.name.Holds() {
+		if conflict.IsTwin || sender != cluster || !r.name.HasActivePart() {
 			r.name.ReportConflict(conflict)
 		}
 		if conflict.IsTwin && !r.name.HasSeenTwinAlive() {

@@ -151,7 +151,7 @@ func (r *Replica) waitForCompleteTable(ctx context.Context, restoreAt time.Time)
 	tick := time.Tick(pollInterval)
 	for isRestored := false; !r.isComplete(ctx); {
 		// Before the local part is there, remote clusters would seem to serve everything.
-		if !isRestored && len(r.Waiting()) > 0 && r.name.Holds() && !time.Now().Before(restoreAt) {
+		if !isRestored && len(r.Waiting()) > 0 && r.name.HasActivePart() && !time.Now().Before(restoreAt) {
 			isRestored = r.restoreArchive(ctx, r.Waiting())
 			if isRestored {
 				continue
@@ -225,7 +225,7 @@ func (r *Replica) Waiting() []string {
 
 // Ready reports whether agents may receive the table. It must contain the local cluster, but remote ones may be missing
 // (see Waiting). Readiness cannot wait long for those: Services do not route to a watcher that is not ready.
-func (r *Replica) Ready() bool { return r.startup.hasReached(phaseServing) && r.name.Holds() }
+func (r *Replica) Ready() bool { return r.startup.hasReached(phaseServing) && r.name.HasActivePart() }
 
 // persistKnownClusters keeps the memory equal to a complete table until ctx ends.
 func (r *Replica) persistKnownClusters(ctx context.Context) {

@@ -29,18 +29,18 @@ func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 	d := &wire.Delta{}
 	get := lookupIn(to, len(keys))
 	included := map[string]bool{}
-	bytesLeft := part.MaxBytes
 
-	add := func(keys []string) (fits bool) {
+	// add puts the records with these keys into d, and returns their size. It stops when that exceeds maxBytes.
+	add := func(keys []string, maxBytes int) (size int) {
 		for _, key := range keys {
 			if included[key] {
 				continue
 			}
 
 			value, exists := get(key)
-			bytesLeft -= len(key) + len(value)
-			if bytesLeft < 0 {
-				return false
+			size += len(key) + len(value)
+			if size > maxBytes {
+				break
 			}
 
 			included[key] = true
@@ -50,21 +50,21 @@ func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 				d.Removed = append(d.Removed, key)
 			}
 		}
-		return true
+		return size
 	}
 
-	add(keys)
-	if size := part.MaxBytes - bytesLeft; size > repeatBytes {
+	if size := add(keys, part.MaxBytes); size > repeatBytes {
 		// This change is too large to be repeated, and the earlier ones are useless to a watcher that misses it.
 		p.recentChanges = nil
 		return d
 	}
 
 	// Repeat as many recent changes as fit, the newest first.
-	bytesLeft = repeatBytes
+	bytesLeft := repeatBytes
 	p.recentChanges = slices.DeleteFunc(p.recentChanges, func(c change) bool { return time.Since(c.at) > repeatWindow })
 	for _, c := range slices.Backward(p.recentChanges) {
-		if !add(c.keys) {
+		bytesLeft -= add(c.keys, bytesLeft)
+		if bytesLeft < 0 {
 			break
 		}
 	}

@@ -36,12 +36,12 @@ func (p *Publisher) takePending(current *part.Part) difference {
 	p.updateGuardsLocked(current, keys)
 	d := p.diffLocked(current, keys)
 	if !p.fitsLocked(d) {
-		p.replanLocked(current, keys)
+		p.replanLocked(current, keys) // adds the keys that the new plan affects
 		return p.diffLocked(current, keys)
 	}
 
 	if len(keys) > 0 {
-		p.outdatePlanLocked()
+		p.scheduleReplanLocked() // the change may have freed space for omitted records
 	}
 	return d
 }
@@ -53,7 +53,14 @@ func (p *Publisher) diffLocked(current *part.Part, keys map[string]bool) differe
 
 	for key := range keys {
 		oldValue, isPublished := get(key)
-		value, isWanted := p.nextValueLocked(key, oldValue, isPublished)
+
+		var value []byte
+		var isWanted bool // the next version has the record
+		if isPublished {
+			value, isWanted = p.nextValueLocked(key, oldValue)
+		} else {
+			value, isWanted = p.desiredValueLocked(key)
+		}
 		if p.plan.Omitted[key] {
 			isWanted = false
 			d.omitsRouted = d.omitsRouted || p.desired[key].isRouted
@@ -77,18 +84,13 @@ func (p *Publisher) diffLocked(current *part.Part, keys map[string]bool) differe
 	return d
 }
 
-// nextValueLocked returns a key's record in the next version, regardless of the budget: the one that a guard holds, or
-// else the desired one. oldValue is the published record.
-func (p *Publisher) nextValueLocked(key string, oldValue []byte, isPublished bool) (value []byte, isWanted bool) {
-	if isPublished {
-		if held := p.heldValueLocked(key, oldValue); held != nil {
-			return held, true
-		}
+// nextValueLocked returns what replaces a published record, regardless of the budget: the record that a guard holds, or
+// else the desired one. It returns false if the record is to be removed.
+func (p *Publisher) nextValueLocked(key string, oldValue []byte) ([]byte, bool) {
+	if held := p.heldValueLocked(key, oldValue); held != nil {
+		return held, true
 	}
-	if _, isWanted := p.desired[key]; !isWanted {
-		return nil, false
-	}
-	return p.desiredValueLocked(key), true
+	return p.desiredValueLocked(key)
 }
 
 // usageOf returns how much of the budget a part takes.

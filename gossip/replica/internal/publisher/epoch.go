@@ -10,11 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 )
 
-// An epoch numbers a leader's term. Versions are ordered by epoch first, so a new leader's versions supersede whatever
-// an earlier leader still sends.
-//
-// A twin is another cluster that declares our name and uid. Its epochs compete with ours, but the name belongs to the
-// one with the better claim, normally the one that took it first: see twin.go.
+// A term is the time in which one leader publishes, and its epoch is its number. Versions are ordered by epoch first, so
+// a new leader's versions supersede whatever an earlier leader still sends. This file chooses the epoch of a new term,
+// and detects that a term has ended.
 
 // Epochs stores the highest epoch that this cluster ever published under. The watcher's source implements it.
 type Epochs interface {
@@ -23,47 +21,24 @@ type Epochs interface {
 	NextEpoch(ctx context.Context, atLeast uint64) (uint64, error)
 }
 
-// Term is implemented by [Epochs] whose term can end unnoticed: a process that was paused for longer than its Lease
-// lasts still believes that it leads. Peers that know the next leader ignore what it publishes, because its epoch is
-// lower. Holds protects the peers that do not know it yet.
-type Term interface {
-	// Holds reports whether the term may still last. It must not block.
-	Holds() bool
-}
+// errNoEpochLeft means that a head of the local cluster already has the highest valid epoch. Only an attacker with a
+// stolen key would sign such a head.
+var errNoEpochLeft = errors.New("no epoch is left above what was signed in this cluster's name; " +
+	"see \"Revoke certificates\" in docs/security.md")
 
-var (
-	// errNoEpochLeft means that the highest epoch that peers accept was signed with a key of the local cluster, which
-	// must have been stolen.
-	errNoEpochLeft = errors.New("no epoch is left above what was signed in this cluster's name; " +
-		"see \"Revoke certificates\" in docs/security.md")
-
-	// errExpired means that our term has ended, although ctx has not yet.
-	errExpired = errors.New("leadership has expired")
-)
-
-// termExpired reports whether a term is known to be over.
-func termExpired(epochs Epochs) bool {
-	t, ok := epochs.(Term)
-	return ok && !t.Holds()
-}
-
-// nextEpoch takes an epoch above all that the local cluster has used. The Unix time in milliseconds is a lower bound,
-// in case the stored epoch was lost and no peer is reachable. A wrong clock cannot prevent publishing.
+// nextEpoch takes the epoch for a new term, above all that were used under the local cluster's name.
 func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error) {
-	if termExpired(epochs) {
-		return 0, errExpired // a new epoch would depose the rightful leader
+	if leaseExpired(epochs) {
+		return 0, errLeaseExpired // a new epoch would depose the rightful leader
 	}
 
-	// The stored epoch may be behind three others: a twin's (0 without one), the one in which we took the name
-	// (Tenure), and that of our part's current head.
-	highest := max(p.config.Name.twinEpoch(), p.config.Name.Tenure().Since)
-	if h := p.config.Store.Head(p.cluster); h != nil {
-		highest = max(highest, h.Epoch)
-	}
+	highest := p.highestKnownEpoch()
 	if highest >= part.MaxEpoch { // checked first, so that no invalid epoch is stored
 		return 0, errNoEpochLeft
 	}
 
+	// The clock keeps epochs rising even if the stored one was lost and no peer is reachable. It is only a lower bound,
+	// so a wrong clock cannot prevent publishing.
 	clock := uint64(max(time.Now().UnixMilli(), 0))
 	epoch, err := epochs.NextEpoch(ctx, max(highest, clock))
 	switch {
@@ -77,22 +52,53 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 	return epoch, nil
 }
 
-// headOfEpoch returns the current head of our part if we may still publish under the given epoch.
-// Any error ends the term, and Lead decides when to try another.
-func (p *Publisher) headOfEpoch(epoch uint64) (*part.Head, error) {
+// highestKnownEpoch returns the highest epoch that this watcher has seen under the local cluster's name. That includes
+// the epochs of a twin: another cluster that declares the same name and uid.
+func (p *Publisher) highestKnownEpoch() uint64 {
+	ofTwin := p.config.Name.twinEpoch()
+	ofFirstTerm := p.config.Name.Tenure().Since // known even if no peer has our head any more
+	if h := p.config.Store.Head(p.cluster); h != nil {
+		return max(ofTwin, ofFirstTerm, h.Epoch)
+	}
+	return max(ofTwin, ofFirstTerm)
+}
+
+// errTwinEpochHigher ends a term if the name belongs to the local cluster, but a twin has reached our epoch, for example
+// while we were cut off. Peers may have the twin's part, so Lead takes a higher epoch at once.
+var errTwinEpochHigher = errors.New("a twin has published under a higher epoch")
+
+// checkTerm returns the latest head of the term with the given epoch, or an error that says why the term has ended.
+func (p *Publisher) checkTerm(epoch uint64) (*part.Head, error) {
 	h := p.config.Store.Head(p.cluster)
 	if h != nil && h.Retired && p.config.Store.Local().Owns(h) {
-		return nil, store.ErrRetired // checked first, because a retirement changes the epoch too
+		return nil, store.ErrRetired // checked first, because `isthmus retire` changes the epoch too
 	}
 	if h == nil || h.Epoch != epoch {
 		return nil, store.ErrDeposed // another local watcher has taken over
 	}
 
 	if err := p.config.Name.takenByTwin(); err != nil {
-		return nil, err // the twin has the better claim, so we yield
+		return nil, err
 	}
 	if p.config.Name.twinEpoch() >= epoch {
-		return nil, errOutranked // we keep the name, so Lead takes a higher epoch at once
+		return nil, errTwinEpochHigher
 	}
 	return h, nil
+}
+
+// Term is an optional interface of [Epochs], for sources that elect the leader with a Lease. A process that was paused
+// for longer than its Lease lasts still believes that it leads. It must not publish, because peers that do not know the
+// next leader yet would accept its outdated records.
+type Term interface {
+	// Holds reports whether this watcher may still hold the Lease. It must not block.
+	Holds() bool
+}
+
+// errLeaseExpired ends a term whose Lease has expired before the election has cancelled its context.
+var errLeaseExpired = errors.New("leadership has expired")
+
+// leaseExpired reports whether this watcher is known to have lost the Lease.
+func leaseExpired(epochs Epochs) bool {
+	t, ok := epochs.(Term)
+	return ok && !t.Holds()
 }

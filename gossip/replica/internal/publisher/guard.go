@@ -8,7 +8,8 @@ import (
 
 // The guard protects against an accidental mass deletion. If most records of a kind are lost at once, it holds them:
 // they stay published until they are back, or until the source confirms the loss (guard_confirm.go). Other changes are
-// published as usual. A hold keeps names, but never access (guard_access.go).
+// published as usual. The names of held services keep resolving, but tunnel access that the source has withdrawn ends at
+// once (guard_access.go).
 //
 // A record is lost if the source removes it. So is a service that had a ready endpoint and now has none at all, not
 // even a terminating one: an API server that loses its data drops all endpoints a moment before their services. Pods
@@ -49,74 +50,63 @@ var serviceKind = &recordKind{
 type guard struct {
 	kind *recordKind
 
-	baseline     *part.Part // the part of 30 to 60 s ago, against which losses are counted
-	nextBaseline *part.Part // the part that was published at rotatedAt
-	rotatedAt    time.Time
-
+	baseline  baseline
 	heldSince time.Time // when the hold began; zero without one
-	held      int       // how many records are held
+	heldCount int       // how many records are held
 }
 
 func (g *guard) isHolding() bool { return !g.heldSince.IsZero() }
 
-// restart ends a hold, and sets a new baseline. If from is nil, the next call of rotate sets it.
-func (g *guard) restart(from *part.Part) {
-	g.baseline = from
-	g.nextBaseline = from
+// restart ends a hold, and counts further losses against b.
+func (g *guard) restart(b baseline) {
+	g.baseline = b
 	g.heldSince = time.Time{}
-	g.held = 0
-
-	g.rotatedAt = time.Time{}
-	if from != nil {
-		g.rotatedAt = time.Now()
-	}
-}
-
-// rotate keeps g.baseline between one and two guardTimes old.
-func (g *guard) rotate(current *part.Part) {
-	switch age := time.Since(g.rotatedAt); {
-	case age >= 2*guardTime:
-		g.restart(current)
-	case age >= guardTime:
-		g.baseline = g.nextBaseline
-		g.nextBaseline = current
-		g.rotatedAt = time.Now()
-	}
+	g.heldCount = 0
 }
 
 // resetGuards ends all holds.
 func (p *Publisher) resetGuards() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.serviceGuard.restart(nil)
-	p.hostGuard.restart(nil)
+	p.serviceGuard.restart(baseline{})
+	p.hostGuard.restart(baseline{})
 	p.config.Held.Set(0)
 }
 
-// updateGuardsLocked begins and ends holds before the given keys are published. While services are held, the source is
-// suspect, so even the loss of a single host is held. The reverse does not apply, because one Ingress may have most of
-// a cluster's hosts.
-func (p *Publisher) updateGuardsLocked(current *part.Part, keys map[string]bool) {
-	const holdsAnyServiceLoss = false
-	p.updateGuardLocked(&p.serviceGuard, current, keys, holdsAnyServiceLoss)
-	p.updateGuardLocked(&p.hostGuard, current, keys, p.serviceGuard.isHolding())
-	p.config.Held.Set(float64(p.serviceGuard.held + p.hostGuard.held))
+// updateGuardsLocked begins and ends holds, before the records with the pending keys are published.
+func (p *Publisher) updateGuardsLocked(current *part.Part, pending map[string]bool) {
+	p.updateGuardLocked(&p.serviceGuard, current, pending, isMassLoss)
+
+	// While services are held, the source is suspect, so even the loss of a single host is held. The reverse does not
+	// apply, because one Ingress may have most of a cluster's hosts.
+	hostRule := isMassLoss
+	if p.serviceGuard.isHolding() {
+		hostRule = isAnyLoss
+	}
+	p.updateGuardLocked(&p.hostGuard, current, pending, hostRule)
+
+	p.config.Held.Set(float64(p.serviceGuard.heldCount + p.hostGuard.heldCount))
 }
 
-// updateGuardLocked begins a hold if most records of the guard's kind are lost, or any if holdsAnyLoss is set. It ends
-// the hold when all records are back.
-func (p *Publisher) updateGuardLocked(g *guard, current *part.Part, keys map[string]bool, holdsAnyLoss bool) {
+// holdRule decides whether a hold begins, given how many of the baseline's records are lost.
+type holdRule func(lost, total int) bool
+
+func isMassLoss(lost, total int) bool { return total >= minGuarded && 2*lost > total }
+
+func isAnyLoss(lost, _ int) bool { return lost > 0 }
+
+// updateGuardLocked begins a hold if shouldHold says so, and ends it when all records are back.
+func (p *Publisher) updateGuardLocked(g *guard, current *part.Part, pending map[string]bool, shouldHold holdRule) {
 	if !g.isHolding() {
-		g.rotate(current)
-		if !p.losesAnyLocked(g.kind, current, keys) {
+		g.baseline.rotate(current)
+		if !p.losesAnyLocked(g.kind, current, pending) {
 			return
 		}
 
-		lost := len(p.lostKeysLocked(g.kind, g.baseline))
-		total := g.kind.count(g.baseline)
-		losesMost := total >= minGuarded && 2*lost > total
-		isDoubted := holdsAnyLoss && lost > 0 // lost excludes confirmed losses, which have left the baseline
-		if !losesMost && !isDoubted {
+		// Losses that the source has confirmed do not count, because they were removed from the baseline.
+		lost := len(p.lostKeysLocked(g.kind, g.baseline.part))
+		total := g.kind.count(g.baseline.part)
+		if !shouldHold(lost, total) {
 			return
 		}
 
@@ -124,8 +114,8 @@ func (p *Publisher) updateGuardLocked(g *guard, current *part.Part, keys map[str
 		p.config.Store.Log.Warn(g.kind.msgHeld, "lost", lost, "of", total, "at_least", guardTime.String())
 	}
 
-	g.held = len(p.lostKeysLocked(g.kind, current))
-	if g.held == 0 {
+	g.heldCount = len(p.lostKeysLocked(g.kind, current))
+	if g.heldCount == 0 {
 		g.heldSince = time.Time{}
 		p.config.Store.Log.Info(g.kind.msgBack)
 	}
@@ -182,4 +172,23 @@ func (p *Publisher) isLostLocked(kind *recordKind, key string, record []byte) bo
 	service, _ := part.ParseServiceKey(key) // only a service can be empty
 	s, err := part.DecodeService(service, record)
 	return err == nil && s.Ready() > 0
+}
+
+// baseline remembers the part of 30 to 60 s ago, against which losses are counted. The zero value is ready for rotate.
+type baseline struct {
+	part      *part.Part
+	next      *part.Part // was current at rotatedAt, and replaces part at the next rotation
+	rotatedAt time.Time
+}
+
+func newBaseline(p *part.Part) baseline { return baseline{part: p, next: p, rotatedAt: time.Now()} }
+
+// rotate keeps b.part between one and two guardTimes old. It is called before each new version.
+func (b *baseline) rotate(current *part.Part) {
+	switch age := time.Since(b.rotatedAt); {
+	case age >= 2*guardTime: // both parts are too old
+		*b = newBaseline(current)
+	case age >= guardTime:
+		*b = baseline{part: b.next, next: current, rotatedAt: time.Now()}
+	}
 }

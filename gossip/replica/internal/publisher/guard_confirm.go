@@ -115,7 +115,7 @@ func (p *Publisher) release(g *guard, confirmed []string) {
 	remaining := current.With(nil, confirmed)
 
 	p.mu.Lock()
-	g.restart(remaining)
+	g.restart(newBaseline(remaining))
 	p.mu.Unlock()
 	p.markAllPending()
 }

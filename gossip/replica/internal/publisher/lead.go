@@ -36,7 +36,7 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if errors.Is(err, errOutranked) {
+		if errors.Is(err, errTwinEpochHigher) {
 			log.Warn("taking the name back from another cluster that declares the same uid")
 			continue
 		}
@@ -45,7 +45,7 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 		log.Error("nothing is published", "error", err)
 
 		// Pause before the next term. If another watcher is the rightful leader, ctx ends during the pause, or the
-		// next term fails with errExpired. If the cluster's name was taken or retired, a handover of the name ends the
+		// next term fails with errLeaseExpired. If the cluster's name was taken or retired, a handover of the name ends the
 		// pause early, because clients wait for it.
 		var handedOver <-chan struct{} // nil never fires
 		if errors.Is(err, store.ErrCloned) || errors.Is(err, store.ErrRetired) {
@@ -67,7 +67,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 		return err
 	}
 	p.config.WaitCopied(ctx)
-	if err := p.config.Name.checkFree(); err != nil {
+	if err := p.config.Name.checkMayPublish(); err != nil {
 		return err
 	}
 
@@ -112,7 +112,7 @@ func (p *Publisher) publishChanges(ctx context.Context, epochs Epochs, epoch uin
 	for {
 		// Subscribe before the check, so that no change is missed.
 		nameChanged := p.config.Name.Changed()
-		if _, err := p.headOfEpoch(epoch); err != nil {
+		if _, err := p.checkTerm(epoch); err != nil {
 			return err // another leader or cluster has taken over, or this cluster was retired
 		}
 
@@ -127,8 +127,8 @@ func (p *Publisher) publishChanges(ctx context.Context, epochs Epochs, epoch uin
 		if err := p.coalesce(ctx, lastPublished); err != nil {
 			return err
 		}
-		if termExpired(epochs) {
-			return errExpired
+		if leaseExpired(epochs) {
+			return errLeaseExpired
 		}
 		if err := p.publishPending(epoch); err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
@@ -116,4 +117,23 @@ func (pl plan) namespaces() []string {
 	return slices.SortedFunc(maps.Keys(counts), func(x, y string) int {
 		return cmp.Or(cmp.Compare(counts[y], counts[x]), cmp.Compare(x, y))
 	})
+}
+
+// currentPlan returns the leader's plan. A watcher that does not lead computes the same plan from its own source.
+func (p *Publisher) currentPlan() plan {
+	_, current := p.config.Store.Get(p.cluster)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isPublishing.Load() {
+		return p.plan
+	}
+
+	var all budget.Usage
+	for key, r := range p.desired {
+		all = all.Plus(budget.Of(part.Item{Key: key, Value: r.value}))
+	}
+	if p.budget.Admits(all) {
+		return plan{}
+	}
+	return p.makePlanLocked(current)
 }

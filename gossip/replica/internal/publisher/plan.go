@@ -12,8 +12,9 @@ import (
 )
 
 // Remote clusters refuse all updates of a part that is too large for them, so the publisher keeps its part within a
-// budget. Package budget chooses the records to omit, and its result is a plan. This file decides when to make a new
-// plan, and omit.go reports it.
+// budget. Package budget chooses the records to omit, and its result is a plan. The leader makes a new plan at
+// once if the next version would not fit (fitsLocked). While records are omitted, it also makes one soon after any other
+// change, which may have freed space for them (scheduleReplanLocked).
 //
 // Vital records take precedence over all others. They include those of routed Services, whose local clients go through
 // the tunnel and so depend on the record. A plan IsExceeded if the vital records alone are too large.
@@ -23,15 +24,15 @@ const (
 	// does not make one for each change of an endpoint.
 	planInterval = time.Second
 
-	// planIntervalPerRecord lengthens the interval for large parts. A plan takes 3 µs per record, so 3% of all changes
-	// arrive during one and wait.
+	// planIntervalPerRecord lengthens the interval for large parts. A plan takes 3 µs per record, so the leader spends
+	// at most 3% of its time on these plans.
 	planIntervalPerRecord = 100 * time.Microsecond
 )
 
 // plan lists the records that the budget omits.
 type plan struct {
 	budget.Plan
-	dueAt      time.Time // the earliest time at which refreshPlan replaces this plan
+	dueAt      time.Time // the earliest time at which replanIfDue replaces this plan
 	isOutdated bool      // records have changed, and a timer will wake the leader at dueAt
 }
 
@@ -49,23 +50,24 @@ func (p *Publisher) fitsLocked(next difference) bool {
 		b = b.Lifted() // remote clusters refuse the part anyway, so only the local limits apply
 	}
 
-	// New records must fit a lower limit (Admits) than published ones (Keeps), which leaves those space to grow.
+	// The budget has two limits. Records are added only up to the lower one (Admits), so that the published ones can
+	// grow up to the higher one (Keeps).
 	addsTooMuch := next.addsRecord && !b.Admits(next.usage)
 	return b.Keeps(next.usage) && !addsTooMuch && !next.omitsRouted
 }
 
-// outdatePlanLocked notes that records have changed, which may have made space for omitted ones.
-func (p *Publisher) outdatePlanLocked() {
-	isInEffect := len(p.plan.Omitted) > 0 || p.plan.IsExceeded
-	if isInEffect && !p.plan.isOutdated {
+// scheduleReplanLocked wakes the leader when the next plan is due, unless all records fit anyway.
+func (p *Publisher) scheduleReplanLocked() {
+	isOverBudget := len(p.plan.Omitted) > 0 || p.plan.IsExceeded
+	if isOverBudget && !p.plan.isOutdated {
 		p.plan.isOutdated = true
 		time.AfterFunc(time.Until(p.plan.dueAt), func() { wake.Notify(p.wake) })
 	}
 }
 
-// refreshPlan replaces an outdated plan when that is due. Call it after publishing, so that a failover does not wait
+// replanIfDue replaces an outdated plan when that is due. Call it after publishing, so that a failover does not wait
 // for it.
-func (p *Publisher) refreshPlan() {
+func (p *Publisher) replanIfDue() {
 	_, current := p.config.Store.Get(p.cluster)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,59 +77,68 @@ func (p *Publisher) refreshPlan() {
 	}
 }
 
-// replanLocked replaces the plan. It adds to keys each record that is newly omitted, or no longer omitted.
-func (p *Publisher) replanLocked(current *part.Part, keys map[string]bool) {
+// replanLocked replaces the plan. It adds to pending the key of each record that is newly omitted, or no longer omitted.
+func (p *Publisher) replanLocked(current *part.Part, pending map[string]bool) {
 	before := p.plan.Omitted
 	p.plan = p.makePlanLocked(current)
 
 	for key := range before {
 		if !p.plan.Omitted[key] {
-			keys[key] = true
+			pending[key] = true
 		}
 	}
 	for key := range p.plan.Omitted {
 		if !before[key] {
-			keys[key] = true
+			pending[key] = true
 		}
 	}
 
 	wake.Notify(p.planChanged)
 }
 
-// makePlanLocked applies the budget to the source's records, and to those that a guard keeps published.
+// makePlanLocked applies the budget to all records that the next version would have without it.
 func (p *Publisher) makePlanLocked(current *part.Part) plan {
-	all := make([]budget.Record, 0, len(p.desired))
-	add := func(key string, oldValue []byte, published bool) {
-		value, wanted := p.nextValueLocked(key, oldValue, published)
-		if !wanted {
-			return
-		}
+	candidates := make([]budget.Record, 0, len(p.desired))
 
-		r, isDesired := p.desired[key]
-		if !isDesired {
-			r = budgetFieldsOf(key, oldValue)
-		}
-		isVital := key == part.ClusterKey || key == part.SightingsKey || r.isRouted
-		all = append(all, budget.Record{
-			Key: key, Namespace: namespaceOf(key), Usage: budget.Of(part.Item{Key: key, Value: value}),
-			Since: r.since, IsVital: isVital, IsPublished: published,
-		})
-	}
-
-	const isPublished, isUnpublished = true, false
-	published := make(map[string]bool, current.Items)
+	// Published records stay if the source still has them, or if the guard against mass deletion holds them.
+	isPublished := make(map[string]bool, current.Items)
 	for it := range current.All() {
-		published[it.Key] = true
-		add(it.Key, it.Value, isPublished)
+		isPublished[it.Key] = true
+		value, isWanted := p.nextValueLocked(it.Key, it.Value)
+		if !isWanted {
+			continue
+		}
+
+		r, isDesired := p.desired[it.Key]
+		if !isDesired {
+			r = budgetFieldsOf(it.Key, it.Value)
+		}
+		candidate := newCandidate(it.Key, value, r)
+		candidate.IsPublished = true
+		candidates = append(candidates, candidate)
 	}
-	for key := range p.desired {
-		if !published[key] {
-			add(key, nil, isUnpublished)
+
+	// The source's other records are new, or were omitted so far.
+	for key, r := range p.desired {
+		if !isPublished[key] {
+			value, _ := p.desiredValueLocked(key)
+			candidates = append(candidates, newCandidate(key, value, r))
 		}
 	}
 
-	pause := max(planInterval, time.Duration(len(all))*planIntervalPerRecord)
-	return plan{Plan: p.budget.Plan(all), dueAt: time.Now().Add(pause)}
+	pause := max(planInterval, time.Duration(len(candidates))*planIntervalPerRecord)
+	return plan{Plan: p.budget.Plan(candidates), dueAt: time.Now().Add(pause)}
+}
+
+// newCandidate describes a record to the budget. value is the encoding that would be published.
+func newCandidate(key string, value []byte, r record) budget.Record {
+	return budget.Record{
+		Key:       key,
+		Namespace: namespaceOf(key),
+		Usage:     budget.Of(part.Item{Key: key, Value: value}),
+		Since:     r.since,
+		IsVital:   key == part.ClusterKey || key == part.SightingsKey || r.isRouted,
+	}
 }
 
 // budgetFieldsOf recovers the fields that the budget needs from a held record that the source no longer has. The record
@@ -151,23 +162,4 @@ func namespaceOf(key string) string {
 	service, _ := part.ParseServiceKey(key)
 	namespace, _ := service.Split()
 	return namespace
-}
-
-// currentPlan returns the leader's plan. A watcher that does not lead computes the same plan from its own source.
-func (p *Publisher) currentPlan() plan {
-	_, current := p.config.Store.Get(p.cluster)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.isPublishing.Load() {
-		return p.plan
-	}
-
-	var all budget.Usage
-	for key, r := range p.desired {
-		all = all.Plus(budget.Of(part.Item{Key: key, Value: r.value}))
-	}
-	if p.budget.Admits(all) {
-		return plan{}
-	}
-	return p.makePlanLocked(current)
 }

@@ -36,7 +36,7 @@ func (p *Publisher) Update(u discovery.Update) {
 	}
 
 	if u.Cluster != nil {
-		p.config.Name.Claim(u.Cluster)
+		p.config.Name.SetLocal(u.Cluster)
 		value, err := part.EncodeCluster(u.Cluster)
 		r := record{value: value, isServing: !u.Cluster.Drained}
 		p.setLocked(part.ClusterKey, r, cmp.Or(u.Cluster.Validate(), err))
@@ -155,14 +155,13 @@ func (p *Publisher) HideEndpoints(services []discovery.Key) {
 	wake.Notify(p.wake)
 }
 
-// desiredValueLocked returns the encoded desired record, with HideEndpoints applied.
-func (p *Publisher) desiredValueLocked(key string) []byte {
-	value := p.desired[key].value
-	if !p.hidden[key] {
-		return value
+// desiredValueLocked returns the encoded desired record with HideEndpoints applied, and false if the source has none.
+func (p *Publisher) desiredValueLocked(key string) ([]byte, bool) {
+	r, isDesired := p.desired[key]
+	if isDesired && p.hidden[key] {
+		if hidden, err := part.HideEndpoints(r.value); err == nil && len(hidden) <= part.MaxRecord {
+			return hidden, true
+		}
 	}
-	if hidden, err := part.HideEndpoints(value); err == nil && len(hidden) <= part.MaxRecord {
-		return hidden
-	}
-	return value
+	return r.value, isDesired
 }

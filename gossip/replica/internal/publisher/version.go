@@ -12,7 +12,7 @@ const firstSeq = 1
 
 // publishPending publishes what has changed. It fails if another leader has taken a new epoch.
 func (p *Publisher) publishPending(epoch uint64) error {
-	h, err := p.headOfEpoch(epoch)
+	h, err := p.checkTerm(epoch)
 	if err != nil {
 		return err
 	}
@@ -21,7 +21,7 @@ func (p *Publisher) publishPending(epoch uint64) error {
 		return err
 	}
 
-	p.refreshPlan()
+	p.replanIfDue()
 	return nil
 }
 
@@ -66,7 +66,7 @@ func (p *Publisher) signHead(h *wire.Head, next *part.Part) (*part.Head, error) 
 	h.Cluster = p.cluster
 	h.Uid = local.UID
 	h.Instance = local.Instance
-	h.Tenure = p.config.Name.tenureIn(h.Epoch)
+	h.Tenure = p.config.Name.tenureStart(h.Epoch) // since when this cluster has had its name
 
 	h.Published = time.Now().UnixMilli()
 	next.Describe(h)
