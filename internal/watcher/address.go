@@ -7,39 +7,54 @@ import (
 	"os"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 )
 
-// This file tells `isthmus status` about two problems with the API server: it does not supply the address that this
-// watcher should advertise for gossip, or it does not respond at all. Both reach package status as State.NoAddress,
-// where a *url.Error means the second.
-
-// apiProblem is a failed lookup of the gossip address, or an outage of the API server.
+// apiProblem is a problem with the API server, for `isthmus status`. If err is a *url.Error, status reports an outage.
+// Any other error means that the API server responds, but does not supply the watcher's gossip address: for example,
+// because the load balancer is still pending.
 type apiProblem struct {
-	err        error     // nil if there is nothing to report
-	since      time.Time // when the failures began
-	hasAddress bool      // this lookup or an earlier one has succeeded
+	err   error     // nil if there is no problem
+	since time.Time // when the failures began
 }
 
-// findAddress gets the address that this watcher advertises from the API server. The gossip pool calls it twice a
-// minute, so it also detects an unreachable API server.
-func (w *Watcher) findAddress(ctx context.Context) (string, error) {
-	address, err := kube.GossipAddress(ctx, w.client, w.virtual.namespace, os.Getenv("NODE_NAME"))
+// currentAPIProblem returns an outage of the API server, or else the problem of the last address lookup.
+func (w *Watcher) currentAPIProblem() apiProblem {
+	if outage := w.apiOutage(); outage != nil {
+		return *outage
+	}
+	if lookup := w.addressLookup.Load(); lookup != nil {
+		return lookup.apiProblem
+	}
+	return apiProblem{}
+}
 
-	next := &apiProblem{err: err, since: time.Now(), hasAddress: err == nil}
-	if before := w.addressProblem.Load(); before != nil {
-		next.hasAddress = next.hasAddress || before.hasAddress
-		if before.err != nil {
-			next.since = before.since
-		}
+// addressLookup is the outcome of a call of findAddress.
+type addressLookup struct {
+	apiProblem
+	hasEverSucceeded bool // in this call or an earlier one
+}
+
+// findAddress gets the gossip address that this watcher advertises from the API server, and records the outcome.
+// The gossip pool calls it twice a minute.
+func (w *Watcher) findAddress(ctx context.Context) (string, error) {
+	address, err := kube.GossipAddress(ctx, w.client, w.namespace, os.Getenv("NODE_NAME"))
+
+	lookup := &addressLookup{apiProblem: apiProblem{err: err, since: time.Now()}}
+	previous := ptr.Deref(w.addressLookup.Load(), addressLookup{})
+	lookup.hasEverSucceeded = err == nil || previous.hasEverSucceeded
+	if previous.err != nil {
+		lookup.since = previous.since
 	}
 
 	// Once there is an address, the pool keeps using it, so only an outage is worth a report.
-	if next.hasAddress && gotResponse(err) {
-		next.err = nil
+	if lookup.hasEverSucceeded && gotResponse(err) {
+		lookup.err = nil
 	}
 
-	w.addressProblem.Store(next)
+	w.addressLookup.Store(lookup)
 	return address, err
 }
 

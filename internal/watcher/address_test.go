@@ -24,10 +24,10 @@ func TestNoAddress(t *testing.T) {
 	client.PrependReactor("list", "services", func(clienttesting.Action) (bool, runtime.Object, error) {
 		return true, &corev1.ServiceList{Items: []corev1.Service{*service}}, away
 	})
-	w := &Watcher{client: client, virtual: &virtualIPs{namespace: "isthmus"}}
-	find := func() *apiProblem {
+	w := &Watcher{client: client, namespace: "isthmus"}
+	find := func() *addressLookup {
 		_, _ = w.findAddress(t.Context())
-		return w.addressProblem.Load()
+		return w.addressLookup.Load()
 	}
 	first := find()
 	require.ErrorContains(t, first.err, "has no address yet")

@@ -100,7 +100,7 @@ func TestStateNotSaved(t *testing.T) {
 
 func TestReadOnlyDisk(t *testing.T) {
 	disk := smalldisk.New(t, "ro")
-	_, err := persist.Store{Backend: stateDir{dir: disk}}.NextEpoch(t.Context(), 0)
+	_, err := persist.Store{Backend: newStateDir(disk)}.NextEpoch(t.Context(), 0)
 	require.ErrorContains(t, err, "read-only file system; mount "+disk+" read-write, or move it with its files")
 }
 
@@ -111,7 +111,7 @@ func TestStateRemedies(t *testing.T) {
 		syscall.EACCES: "let this user read and write /var/lib/isthmus, or move it with its files",
 		syscall.EIO:    "check /var/lib/isthmus and its disk",
 	} {
-		err := stateDir{dir: "/var/lib/isthmus"}.withRemedy(&os.PathError{Op: "open", Path: "epoch.tmp", Err: errno})
+		err := newStateDir("/var/lib/isthmus").withRemedy(&os.PathError{Op: "open", Path: "epoch.tmp", Err: errno})
 		require.ErrorContains(t, err, want)
 	}
 }

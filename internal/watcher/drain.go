@@ -2,9 +2,6 @@ package watcher
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,18 +12,15 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // A drained cluster gets traffic only if no other can serve it. The flag is stored in a ConfigMap or in the state
-// directory, and published in the cluster's record.
+// directory, and published in the cluster's record. It may come with a time, CloseAt, at which open connections are
+// closed. A single service can be drained too.
 
 // drainEvery is how often watchers poll the flag, so that it takes effect everywhere within a second.
 const drainEvery = 500 * time.Millisecond
-
-// drainReadTimeout is longer than a busy disk takes. When it expires, `isthmus status` reports that the disk hangs.
-const drainReadTimeout = 5 * time.Second
 
 // drain is the last value read of the drain flag.
 type drain struct {
@@ -36,40 +30,6 @@ type drain struct {
 
 func (d *drain) state() kube.DrainState {
 	return ptr.Deref(d.last.Load(), kube.DrainState{})
-}
-
-// Drain sets or clears the drain flag of the configured cluster. Its running watchers pick it up.
-func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
-	if c.Source.Kubernetes != nil {
-		clients, namespace, err := connectKubernetes(c)
-		if err != nil {
-			return err
-		}
-		return kube.SetDrainState(ctx, clients.Kubernetes, namespace, to)
-	}
-
-	s := stateDir{dir: c.State}
-	switch {
-	case !to.CloseAt.IsZero():
-		return s.write(drainedFile, to.CloseAt.UTC().Format(time.RFC3339))
-	case to.Drained:
-		return s.write(drainedFile, "true")
-	}
-
-	if err := os.Remove(filepath.Join(s.dir, drainedFile)); err != nil && !os.IsNotExist(err) {
-		return fmt.Errorf("%w; run it as the watcher's user", err)
-	}
-	return nil
-}
-
-// DrainState implements source for a watcher without an API server. It reads the file that Drain writes.
-func (s stateDir) DrainState(ctx context.Context) (kube.DrainState, error) {
-	ctx, cancel := context.WithTimeout(ctx, drainReadTimeout)
-	defer cancel()
-
-	text, err := s.Read(ctx, drainedFile)
-	closeAt, _ := time.Parse(time.RFC3339, text) // zero if the file has no time
-	return kube.DrainState{Drained: text != "", CloseAt: closeAt}, err
 }
 
 // followDrain polls the drain flag and publishes changes, until ctx ends.
@@ -107,7 +67,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 		}
 
 		w.setDrainState(state)
-		markPolled() // starts the source, whose settings now have the flag
+		markPolled() // the source waits for this, so that the cluster's first record has the flag
 		w.publisher.HideEndpoints(w.hiddenServices())
 
 		if !wake.Wait(ctx, ticker) {
@@ -128,8 +88,8 @@ func (w *Watcher) setDrainState(state kube.DrainState) {
 	w.updateSettings()
 }
 
-// hiddenServices returns the drained services that another cluster can serve. Their endpoints are hidden from clusters of the
-// first release, which do not understand the drain flag.
+// hiddenServices returns the drained local services that another cluster can serve. Remote clusters that run the first
+// release of Isthmus ignore the drain flag, so the publisher hides the endpoints of these services from them.
 func (w *Watcher) hiddenServices() (services []discovery.Key) {
 	records := *w.table.Records()
 	local := discovery.FindCluster(records, w.config.Cluster)
@@ -137,17 +97,21 @@ func (w *Watcher) hiddenServices() (services []discovery.Key) {
 		return nil
 	}
 
-	// This runs at every poll, so scan the table only if there may be something to hide. A shape stands for
-	// many services with equal settings, so there are few to check.
+	// This runs at every poll, so two cheap tests come before the scan of the table.
 	ignoresDrain := func(c *discovery.Cluster) bool { return c != local && !c.Knows(discovery.Drainable) }
-	isDrainedShape := func(s discovery.Shape) bool { return local.Drained || s.Service.Drained }
-	if !slices.ContainsFunc(records, ignoresDrain) || !slices.ContainsFunc(w.table.Shapes(local.Name), isDrainedShape) {
+	if !slices.ContainsFunc(records, ignoresDrain) {
+		return nil
+	}
+
+	samples := w.table.Shapes(local.Name) // one service for each combination of settings
+	isAnyDrained := slices.ContainsFunc(samples, func(s discovery.Shape) bool { return local.Drained || s.Service.Drained })
+	if !isAnyDrained {
 		return nil
 	}
 
 	w.table.Scan(func(e *discovery.Entry) bool {
-		s := e.Candidate(local.Name)
-		isDrained := s != nil && (local.Drained || s.Drained)
+		localService := e.Candidate(local.Name)
+		isDrained := localService != nil && (local.Drained || localService.Drained)
 		if isDrained && w.canServeRemotely(e.Key) {
 			services = append(services, e.Key)
 		}

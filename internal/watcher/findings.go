@@ -20,21 +20,9 @@ type findings struct {
 	problems, notes map[string][]finding.Finding // by object; guarded by mu
 }
 
-// Found replaces the findings about one object.
+// Found replaces the problems or the notes about one object.
 func (f *findings) Found(update kube.Finding) {
-	var name string
-	found := update.Typed
-	switch update.Kind {
-	case "": // the cluster's gateway sets, which status expects under the empty name
-	case "manifest":
-		name = "a manifest"
-	default:
-		name = update.Kind + " " + update.Object.String()
-		if !update.IsAboutHosts {
-			name = strings.TrimPrefix(name, "Service ")
-		}
-		found = slices.DeleteFunc(slices.Clone(found), isMissingGateway) // status derives those from the table
-	}
+	name, found := toStatusEntry(update)
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -44,17 +32,37 @@ func (f *findings) Found(update kube.Finding) {
 		byObject = f.notes
 	}
 
-	// The source reports an object's published hosts separately, so an update replaces only findings of its own kind.
-	isReplaced := func(old finding.Finding) bool {
-		wasAboutHosts := old.Code == finding.NotPublished
-		return wasAboutHosts == update.IsAboutHosts
-	}
-	found = append(slices.DeleteFunc(slices.Clone(byObject[name]), isReplaced), found...)
-	if len(found) == 0 {
+	// An update has either an object's findings about published hosts, or all its other findings. Keep the group that
+	// this update is not about.
+	kept := slices.DeleteFunc(slices.Clone(byObject[name]), func(old finding.Finding) bool {
+		isAboutHosts := old.Code == finding.NotPublished
+		return isAboutHosts == update.IsAboutHosts
+	})
+	kept = append(kept, found...)
+
+	if len(kept) == 0 {
 		delete(byObject, name)
 	} else {
-		byObject[name] = found
+		byObject[name] = kept
 	}
+}
+
+// toStatusEntry returns the name under which status lists an object, such as "Ingress shop/web", and the findings to list.
+func toStatusEntry(update kube.Finding) (name string, found []finding.Finding) {
+	switch update.Kind {
+	case "": // about the cluster's gateway sets, which status expects under the empty name
+		return "", update.Typed
+	case "manifest":
+		return "a manifest", update.Typed
+	}
+
+	name = update.Kind + " " + update.Object.String()
+	if !update.IsAboutHosts {
+		name = strings.TrimPrefix(name, "Service ") // an exported Service is just "shop/web"
+	}
+
+	// Status finds missing gateways itself, in the table.
+	return name, slices.DeleteFunc(slices.Clone(update.Typed), isMissingGateway)
 }
 
 func isMissingGateway(f finding.Finding) bool {

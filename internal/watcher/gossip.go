@@ -1,7 +1,6 @@
 package watcher
 
 import (
-	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/gossip"
@@ -51,9 +50,13 @@ func (w *Watcher) initGossip() (err error) {
 	return nil
 }
 
-// replicaConfig connects the replica to the other parts. w.gateways and w.virtual do not exist yet, hence the closures.
+// replicaConfig connects the replica to the other parts. Some of them are initialized later, but before the replica runs.
 func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 	c := w.config
+
+	// A health check that has just passed in another local watcher can be postponed in this one.
+	postponeChecks := func(targets []uint64) { w.gateways.Prober.Trust(targets) }
+
 	return replica.Config{
 		Member:      w.member,
 		Identity:    w.identity,
@@ -65,7 +68,7 @@ func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 		Forget:      c.Forget,
 		UIDLost:     lostUIDRemedy(c),
 		File:        c.File(),
-		Passed:      func(targets []uint64) { w.gateways.Prober.Trust(targets) }, // see shareChecks
+		Passed:      postponeChecks,
 		Logger:      w.log,
 		Registerer:  w.metrics,
 
@@ -77,8 +80,8 @@ func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 		// The tunnel.
 		TunnelProblem: w.tunnelProblem,
 		Pods:          w.pods,
-		IsNeeded:      func() bool { return w.virtual.imports.HasRouted() },
-		IsListed:      func(addrs []netip.Addr) (listed, known bool) { return w.virtual.isListed(addrs) },
+		IsNeeded:      w.imports.HasRouted, // whether any Service's endpoints depend on a running watcher
+		IsListed:      w.ownPods.isListed,  // whether clients are still sent to a tunnel Pod
 	}
 }
 

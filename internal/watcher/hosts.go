@@ -5,10 +5,12 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
@@ -16,39 +18,70 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
 
-// A published host is a public name, such as that of an Ingress, which Isthmus's name servers resolve to healthy clusters.
-// The watcher gives the local name servers their settings. It also checks the ingresses, and publishes the results, its
-// sightings, for the name servers of remote clusters.
+// publishedHosts does the watcher's work for published hosts: public names, such as shop.example.com in an Ingress,
+// which Isthmus's name servers resolve to healthy clusters. It has two tasks:
+//
+//   - It sends the local name servers their settings, which include what the watcher knows about remote clusters.
+//   - It runs health checks of the hosts' ingresses. The results, called sightings, are published for the name servers
+//     of remote clusters. A cluster that publishes sightings is called an observer.
+type publishedHosts struct {
+	steerer *steer.Steerer // runs the health checks, and computes the answers that `isthmus status` shows
+	view    *view          // sends the settings to the name servers
+	table   *discovery.Table
+	replica *replica.Replica
 
-// initHosts creates the checks, and the watcher's own decision for `isthmus status`. Name servers decide for themselves.
+	live          *atomic.Pointer[config.Config] // the active watcher.yaml
+	forgetAfter   time.Duration                  // how long to wait for a missing cluster
+	allowLoopback bool
+
+	// missing lists the clusters that the watcher knew before its restart, and whose records have not arrived yet.
+	missing []string
+}
+
+// hostSettingsEvery is how often the name servers' settings are updated: as often as watcher.yaml is read.
+const hostSettingsEvery = readEvery
+
+// initHosts creates w.hosts, and gives the name servers their first settings.
 func (w *Watcher) initHosts() error {
-	w.hosts = steer.New(steer.Config{
+	steerer := steer.New(steer.Config{
 		Table:   w.table,
 		Viewer:  w.replica.View,
 		IsStale: func() bool { return false }, // only an agent's table goes stale, when it loses its watcher
 		Logger:  w.log,
 		Report:  func(r sighting.Report) { w.publisher.Update(discovery.Update{Sightings: r}) },
 	})
-	w.view.change(func(v *discovery.Viewer) { v.Publish = w.nameServerSettings(nil) })
+	w.hosts = &publishedHosts{
+		steerer:       steerer,
+		view:          &w.view,
+		table:         w.table,
+		replica:       w.replica,
+		live:          &w.live,
+		forgetAfter:   w.config.Forget,
+		allowLoopback: w.options.AllowLoopback,
+	}
+
+	w.view.change(func(v *discovery.Viewer) { v.Publish = w.hosts.encodeSettings() })
 	return nil
 }
 
-// followHosts keeps the settings of the name servers current until ctx ends. It starts the checks when a zone is first listed.
-func (w *Watcher) followHosts(ctx context.Context) error {
-	var steering sync.WaitGroup
-	defer steering.Wait()
-	startChecks := sync.OnceFunc(func() { steering.Go(func() { _ = w.hosts.Run(ctx) }) }) // it ends with ctx
+// run keeps the name servers' settings current until ctx ends. It starts the health checks as soon as watcher.yaml has
+// a zone to publish.
+func (h *publishedHosts) run(ctx context.Context) error {
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	startChecksOnce := sync.OnceFunc(func() {
+		checks.Go(func() { _ = h.steerer.Run(ctx) })
+	})
 
 	started := time.Now()
-	ticks := time.Tick(readEvery) // as often as watcher.yaml is read
-	var missing []string
+	ticks := time.Tick(hostSettingsEvery)
 	for {
-		missing = w.updateMissing(missing, started)
-		if text := w.nameServerSettings(missing); text != w.replica.View().Publish {
-			w.view.change(func(v *discovery.Viewer) { v.Publish = text })
+		h.updateMissing(started)
+		if settings := h.encodeSettings(); settings != h.replica.View().Publish {
+			h.view.change(func(v *discovery.Viewer) { v.Publish = settings })
 		}
-		if w.live.Load().Publish.IsOn() {
-			startChecks()
+		if h.live.Load().Publish.IsOn() {
+			startChecksOnce()
 		}
 
 		if !wake.Wait(ctx, ticks) {
@@ -57,24 +90,23 @@ func (w *Watcher) followHosts(ctx context.Context) error {
 	}
 }
 
-// updateMissing returns the clusters that were known before the watcher started, and whose records have yet to arrive.
-func (w *Watcher) updateMissing(missing []string, started time.Time) []string {
-	// The table counts as complete 30 s after the first remote cluster has answered. Keep the last list beyond that,
-	// because a missing cluster may still have hosts.
-	if waiting := w.replica.Waiting(); len(waiting) > 0 {
-		missing = slices.Clone(waiting)
+// updateMissing updates the list of missing clusters. started is when the watcher started.
+func (h *publishedHosts) updateMissing(started time.Time) {
+	// The replica has such a list too, but it stops waiting and clears it 30 s after the first remote cluster has
+	// answered. Name servers need it for longer, because a host that they don't know may be in a missing cluster.
+	if waiting := h.replica.Waiting(); len(waiting) > 0 {
+		h.missing = slices.Clone(waiting)
 	}
 
-	return slices.DeleteFunc(missing, func(cluster string) bool {
-		hasArrived := discovery.FindCluster(*w.table.Records(), cluster) != nil
-		return hasArrived || w.replica.Retired(cluster) || time.Since(started) > w.config.Forget
+	h.missing = slices.DeleteFunc(h.missing, func(cluster string) bool {
+		hasArrived := discovery.FindCluster(*h.table.Records(), cluster) != nil
+		return hasArrived || h.replica.Retired(cluster) || time.Since(started) > h.forgetAfter
 	})
 }
 
-// nameServerSettings returns the encoded settings of the name servers, or "" if publishing is off. missing is the
-// result of updateMissing.
-func (w *Watcher) nameServerSettings(missing []string) string {
-	c := w.live.Load()
+// encodeSettings returns the settings of the name servers, or "" if no zone is published.
+func (h *publishedHosts) encodeSettings() string {
+	c := h.live.Load()
 	if !c.Publish.IsOn() {
 		return ""
 	}
@@ -82,20 +114,20 @@ func (w *Watcher) nameServerSettings(missing []string) string {
 	s := publish.Settings{
 		Config:        c.Publish,
 		Health:        publish.Health(c.Health),
-		AllowLoopback: w.options.AllowLoopback,
-		Missing:       missing,
-		Silent:        silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
-		Observers:     freshObservers(*w.table.Sightings(), c, w.replica),
+		AllowLoopback: h.allowLoopback,
+		Missing:       h.missing,
+		Silent:        silentClusters(*h.table.Records(), c.Cluster, h.replica.Heard),
+		Observers:     freshObservers(*h.table.Sightings(), c, h.replica),
 	}
 	return s.Encode()
 }
 
 // silentClusters returns the remote clusters without a recent heartbeat. That includes those without any, whose records
-// were restored from the archived table.
-func silentClusters(all []*discovery.Cluster, local string, heard func(string) (time.Time, bool)) (silent []string) {
+// were restored from a saved copy after a restart.
+func silentClusters(all []*discovery.Cluster, local string, lastHeartbeat func(string) (time.Time, bool)) (silent []string) {
 	for _, c := range all {
-		at, wasHeard := heard(c.Name)
-		isRecent := wasHeard && time.Since(at) < locality.SilentAfter
+		at, hasHeartbeat := lastHeartbeat(c.Name)
+		isRecent := hasHeartbeat && time.Since(at) < locality.SilentAfter
 		if c.Name != local && !isRecent {
 			silent = append(silent, c.Name)
 		}
@@ -105,12 +137,13 @@ func silentClusters(all []*discovery.Cluster, local string, heard func(string) (
 
 // heartbeats is what a replica knows about the liveness of remote clusters.
 type heartbeats interface {
-	Heard(cluster string) (time.Time, bool)
-	Behind() map[string]string // the clusters whose latest records cannot be pulled, each with the reason
+	Heard(cluster string) (time.Time, bool) // the time of the last heartbeat, if there was one
+	Behind() map[string]string              // the clusters whose latest records cannot be pulled, each with the reason
 	IsLeaderless(cluster string) bool
 }
 
-// freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
+// freshObservers returns the remote clusters whose sightings are up to date. Sightings are sent when they change, so
+// the last ones are valid while their cluster is alive, has a leader to publish changes, and can be pulled from.
 func freshObservers(reports sighting.Reports, local *config.Config, liveness heartbeats) (fresh []string) {
 	// A private cluster learns from its relays that a remote cluster is alive, but not whether it still has a leader.
 	isPrivate := len(local.Via) > 0
@@ -118,12 +151,13 @@ func freshObservers(reports sighting.Reports, local *config.Config, liveness hea
 		return nil
 	}
 
-	behind := liveness.Behind()
+	const maxAge = sighting.FreshFor - hostSettingsEvery // the result must hold until the next update
+	pullErrors := liveness.Behind()
 	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
-		at, wasHeard := liveness.Heard(cluster)
-		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery // still fresh at the next pass of followHosts
-		isCurrent := isRecent && behind[cluster] == "" && !liveness.IsLeaderless(cluster)
-		if isCurrent && cluster != local.Cluster {
+		at, hasHeartbeat := liveness.Heard(cluster)
+		isAlive := hasHeartbeat && time.Since(at) < maxAge
+		isUpToDate := isAlive && pullErrors[cluster] == "" && !liveness.IsLeaderless(cluster)
+		if isUpToDate && cluster != local.Cluster {
 			fresh = append(fresh, cluster)
 		}
 	}

@@ -20,7 +20,7 @@ func (w *Watcher) installation() capability.Installation {
 	isAdvertised := record != nil && len(record.Tunnel) > 0
 
 	i := configuredInstallation(c)
-	i.HasTunnel = i.HasTunnel || isAdvertised || w.virtual.hasTunnelService()
+	i.HasTunnel = i.HasTunnel || isAdvertised || w.ownPods.hasTunnelService()
 	return i
 }
 

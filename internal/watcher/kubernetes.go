@@ -21,12 +21,13 @@ func (w *Watcher) newKubernetes(c kube.Config) (source, error) {
 		return nil, err
 	}
 
+	virtual := &virtualServices{ips: w.virtual, namespace: namespace, pods: w.pods, imports: &w.imports}
 	c.Client = clients.Kubernetes
 	c.Dynamic = clients.Dynamic
 	c.Namespace = namespace
 	c.Identity = w.member
 	c.JoinedBy = w.replica.JoinedBy
-	c.Makers = w.virtual.makers()
+	c.Makers = virtual.makers()
 	c.CanServeRemotely = w.canServeRemotely
 	c.ProbeNodes = w.config.Source.ProbeNodes && runsInPod(w.config) // from outside, the nodes' agents can't be reached
 	local, err := kube.New(c)
@@ -36,8 +37,11 @@ func (w *Watcher) newKubernetes(c kube.Config) (source, error) {
 
 	w.replica.ArchiveIn(local) // so that the remote records survive a restart of all local watchers
 	w.client = clients.Kubernetes
-	w.virtual.namespace = namespace
-	w.virtual.local = local
+	w.namespace = namespace
+	w.ownPods = ownPods{source: local, namespace: namespace}
+
+	virtual.source = local
+	w.runVirtualIPs = virtual.run
 
 	w.initImports(local)
 	if runsInPod(w.config) {
@@ -76,7 +80,7 @@ func (w *Watcher) initImports(local *kube.Source) {
 	// hence the closure.
 	observe := func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }
 
-	w.virtual.imports = failover.Controller{
+	w.imports = failover.Controller{
 		Source:          local,
 		Cluster:         w.config.Cluster,
 		Table:           w.table,
@@ -87,7 +91,7 @@ func (w *Watcher) initImports(local *kube.Source) {
 		DeadNodes:       func() []string { return local.NodeHealth().Dead },
 		Log:             w.log,
 	}
-	w.metrics.MustRegister(&w.virtual.imports)
+	w.metrics.MustRegister(&w.imports)
 }
 
 // initDNSChecks creates the checks that the agents are up to date, and that the cluster DNS forwards to them.
@@ -97,7 +101,7 @@ func (w *Watcher) initDNSChecks(namespace string) {
 		zones = []string{export.DefaultZone}
 	}
 
-	w.agents = agents.Checker{Zone: zones[0], Agents: w.virtual.agents}
+	w.agents = agents.Checker{Zone: zones[0], Agents: w.ownPods.agents}
 	w.dns = clusterdns.New(clusterdns.Config{
 		Zones:          zones,
 		Client:         w.client,

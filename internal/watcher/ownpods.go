@@ -13,16 +13,21 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/agents"
 )
 
-// The watcher finds the other Pods of Isthmus in the EndpointSlices of these Services, in its own namespace.
-// The methods belong to virtualIPs because it has the Kubernetes objects: v.local, which is nil without an API server.
+// ownPods finds the other Pods of Isthmus, the agents and the tunnels, in the EndpointSlices of their Services.
+type ownPods struct {
+	source    objects // the cached Kubernetes objects; nil without an API server
+	namespace string  // where Isthmus is installed
+}
+
+// The names of those Services.
 const (
 	agentService  = "isthmus-dns"
 	tunnelService = "isthmus-tunnel"
 )
 
 // agents returns the ready DNS agents, ordered by address.
-func (v *virtualIPs) agents() (all []agents.Agent) {
-	for addr, e := range v.ownPods(agentService, "dns") {
+func (o *ownPods) agents() (all []agents.Agent) {
+	for addr, e := range o.endpoints(agentService, "dns") {
 		if ptr.Deref(e.Conditions.Ready, true) {
 			all = append(all, agents.Agent{Node: ptr.Deref(e.NodeName, addr.Addr().String()), Addr: addr})
 		}
@@ -32,13 +37,13 @@ func (v *virtualIPs) agents() (all []agents.Agent) {
 }
 
 // tunnels returns the HTTP addresses of the tunnel Pods that are ready or draining. It returns nil only without Kubernetes.
-func (v *virtualIPs) tunnels() []netip.AddrPort {
-	if v.local == nil {
+func (o *ownPods) tunnels() []netip.AddrPort {
+	if o.source == nil {
 		return nil
 	}
 
 	all := []netip.AddrPort{}
-	for addr, e := range v.ownPods(tunnelService, "http") {
+	for addr, e := range o.endpoints(tunnelService, "http") {
 		if ptr.Deref(e.Conditions.Serving, true) {
 			all = append(all, addr)
 		}
@@ -47,13 +52,13 @@ func (v *virtualIPs) tunnels() []netip.AddrPort {
 }
 
 // hasTunnelService reports whether a tunnel is installed in Kubernetes.
-func (v *virtualIPs) hasTunnelService() bool {
-	return v.local != nil && v.local.Service(discovery.MakeKey(v.namespace, tunnelService)) != nil
+func (o *ownPods) hasTunnelService() bool {
+	return o.source != nil && o.source.Service(discovery.MakeKey(o.namespace, tunnelService)) != nil
 }
 
-// ownPods yields each endpoint of one of Isthmus's Services once, with the address of a port.
-func (v *virtualIPs) ownPods(service, port string) iter.Seq2[netip.AddrPort, discoveryv1.Endpoint] {
-	found := v.local.Slices(discovery.MakeKey(v.namespace, service))
+// endpoints yields each endpoint of one of Isthmus's Services once, with its IP address and the number of the named port.
+func (o *ownPods) endpoints(service, port string) iter.Seq2[netip.AddrPort, discoveryv1.Endpoint] {
+	found := o.source.Slices(discovery.MakeKey(o.namespace, service))
 	// Dual-stack Pods are in slices of both families. Only the first family is used, and sorting keeps it the same.
 	slices.SortFunc(found, func(a, b *discoveryv1.EndpointSlice) int { return cmp.Compare(a.AddressType, b.AddressType) })
 	isPort := func(p discoveryv1.EndpointPort) bool { return ptr.Deref(p.Name, "") == port && p.Port != nil }
@@ -65,7 +70,8 @@ func (v *virtualIPs) ownPods(service, port string) iter.Seq2[netip.AddrPort, dis
 				continue
 			}
 			for _, e := range slice.Endpoints {
-				addr, err := netip.ParseAddr(cmp.Or(e.Addresses...))
+				firstAddress := cmp.Or(e.Addresses...)
+				addr, err := netip.ParseAddr(firstAddress)
 				if err == nil && !yield(netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)), e) {
 					return
 				}
@@ -77,25 +83,25 @@ func (v *virtualIPs) ownPods(service, port string) iter.Seq2[netip.AddrPort, dis
 // isListed reports whether the tunnel Pod with these addresses is a ready endpoint of an importing Service or a
 // virtual IP. A terminating tunnel Pod queries this, to keep serving while clients are sent to it. known is false
 // until the source has read the cluster.
-func (v *virtualIPs) isListed(addrs []netip.Addr) (listed, known bool) {
-	if v.local == nil {
+func (o *ownPods) isListed(addrs []netip.Addr) (listed, known bool) {
+	if o.source == nil {
 		return false, true
 	}
 
-	all := v.local.ImportSlices()
+	all := o.source.ImportSlices()
 	// A virtual IP is a Service that the watcher has created, under one of these two settings of watcher.yaml.
 	for _, setting := range []string{virtualSetting, mcsSetting} {
-		created := v.local.CreatedServices(setting)
+		created := o.source.CreatedServices(setting)
 		if created == nil {
 			return false, false
 		}
 		for _, svc := range created {
-			all = append(all, v.local.Slices(discovery.MakeKey(svc.Namespace, svc.Name))...)
+			all = append(all, o.source.Slices(discovery.MakeKey(svc.Namespace, svc.Name))...)
 		}
 	}
 
 	isPodsAddress := func(text string) bool {
-		addr, _ := netip.ParseAddr(text) // the zero value is no Pod's
+		addr, _ := netip.ParseAddr(text) // an invalid address matches nothing
 		return slices.Contains(addrs, addr)
 	}
 	listsPod := func(slice *discoveryv1.EndpointSlice) bool {

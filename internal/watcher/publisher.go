@@ -56,7 +56,7 @@ func (w *Watcher) lead(ctx context.Context) {
 // gateways that have lost theirs, and which addresses of published hosts the local cluster has reached before.
 func (w *Watcher) beginTerm() {
 	w.source.Inherit()
-	w.hosts.Inherit((*w.table.Sightings())[w.config.Cluster])
+	w.hosts.steerer.Inherit((*w.table.Sightings())[w.config.Cluster])
 }
 
 // validatePublishable returns why remote clusters could not reach this one, or would refuse its record.

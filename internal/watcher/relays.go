@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/probe"
@@ -37,7 +36,8 @@ func (w *Watcher) relayClient() *relay.Client {
 	return &relay.Client{Identity: w.identity, Dial: relay.Direct}
 }
 
-// dialRelay connects to a watcher of a relay. It races the hops, and after them the seeds.
+// dialRelay connects to a watcher of a relay. It tries the hops and then the gossip seeds, with staggered starts, and
+// returns the first connection that succeeds.
 func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, error) {
 	client := w.relayClient()
 	hops, seeds := w.relayAddresses(cluster)
@@ -53,6 +53,7 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 	}
 	tlsConfig := w.identity.Client(verifyPeer, cluster+"."+w.config.Clusterset, replica.ALPN)
 
+	// connect tries address i of the list that has the hops first, and then the seeds.
 	connect := func(ctx context.Context, i int) (conn net.Conn, err error) {
 		var address string
 		if i < len(hops) {
@@ -68,6 +69,7 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 		return relay.Secure(ctx, conn, address, tlsConfig)
 	}
 
+	// If the race takes long, Open starts another one beside it.
 	return relay.Open(ctx, func(ctx context.Context, _ int) (net.Conn, error) {
 		return dial.Race(ctx, len(hops)+len(seeds), relay.Stagger, connect)
 	})
@@ -104,7 +106,8 @@ func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Durati
 		return 0, fmt.Errorf("the tunnel of %s has no known address", via)
 	}
 
-	// relayChecks keeps its connection open, which would hide that the HTTP proxy rejects new ones.
+	// relayChecks reuses an open connection, so it would pass even while the HTTP proxy rejects new ones. After a
+	// rejection, check with a new connection instead.
 	if w.isPrivate() && w.config.Proxy.Rejected(hops[0].Addr) {
 		return w.relayClient().CheckAny(ctx, hops, t.Cluster)
 	}
@@ -117,7 +120,7 @@ func (w *Watcher) localHops() (hops []relay.Hop) {
 		return []relay.Hop{{Relay: w.config.Cluster, Addr: dialable(listen)}}
 	}
 
-	for _, pod := range w.virtual.tunnels() {
+	for _, pod := range w.ownPods.tunnels() {
 		addr := netip.AddrPortFrom(pod.Addr(), config.DefaultTunnelPort)
 		hops = append(hops, relay.Hop{Relay: w.config.Cluster, Addr: addr.String()})
 	}
@@ -129,9 +132,10 @@ func (w *Watcher) localHops() (hops []relay.Hop) {
 func (w *Watcher) localAddress(context.Context) (string, error) {
 	addrs, err := net.InterfaceAddrs()
 	host := "127.0.0.1"
-	for _, a := range slices.Backward(addrs) {
+	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {
 			host = n.IP.String()
+			break
 		}
 	}
 

@@ -40,7 +40,7 @@ func (w *Watcher) initRouting() (err error) {
 	}
 
 	w.decider = answer.New(w.answerSource(), w.log)
-	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.decider, pods: w.pods, live: &w.live}
+	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.decider, live: &w.live}
 	return nil
 }
 

@@ -107,7 +107,7 @@ func (s someServices) Service(name discovery.Key) *corev1.Service { return s.byN
 // TestTunnelWithoutAddress: a tunnel routes the requests of local clients while its load balancer is pending.
 func TestTunnelWithoutAddress(t *testing.T) {
 	local := someServices{byName: map[discovery.Key]*corev1.Service{}}
-	w := &Watcher{table: discovery.NewTable(), virtual: &virtualIPs{namespace: "isthmus", local: local}}
+	w := &Watcher{table: discovery.NewTable(), ownPods: ownPods{namespace: "isthmus", source: local}}
 	w.live.Store(&config.Config{Cluster: "west"})
 	require.False(t, w.site().LacksTunnel(), "nothing is known yet")
 

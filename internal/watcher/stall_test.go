@@ -15,7 +15,7 @@ import (
 
 // TestStalledUpdate: the loop that stores revocations also sends them to the agents, so it must not hang with the disk.
 func TestStalledUpdate(t *testing.T) {
-	s := stateDir{dir: t.TempDir(), failure: &writeFailure{}}
+	s := newStateDir(t.TempDir())
 	update := func(timeout time.Duration) error {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
@@ -26,10 +26,10 @@ func TestStalledUpdate(t *testing.T) {
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
 	require.ErrorIs(t, update(time.Millisecond), errStalled)
 	require.ErrorIs(t, update(time.Hour), errStalled, "it must not overtake the first")
-	require.ErrorIs(t, s.failure.current(), errStalled)
+	require.ErrorIs(t, s.disk.problem(), errStalled)
 
 	require.NoError(t, os.WriteFile(path, nil, 0o600))
 	require.NoError(t, os.Remove(path))
 	wait.For(t, func(try wait.Try) { require.NoError(try, update(time.Hour)) })
-	require.NoError(t, s.failure.current())
+	require.NoError(t, s.disk.problem())
 }

@@ -25,12 +25,13 @@ func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 	}
 
 	// The first start writes the uid, so all other checks come before.
-	dir := stateDir{dir: w.config.State, failure: &w.stateFailure}
+	dir := w.stateDir
 	if w.uid, err = dir.uid(); err != nil {
 		return nil, w.config.Problem("state", "%v", err)
 	}
 	files.Set(w.settings()) // the settings in c lack the uid
 
+	w.runVirtualIPs = w.virtual.runLoopback
 	return standalone{reader: files, stateDir: dir, Store: persist.Store{Backend: dir}}, nil
 }
 

@@ -20,15 +20,14 @@ import (
 // stateDir is the directory in which a watcher without an API server keeps what must survive a restart: its cluster's
 // uid, the epoch that orders its publications, and the remote clusters that it knows.
 type stateDir struct {
-	dir     string
-	failure *writeFailure // records the results of Update, and operations that hang; it may be nil
+	dir  string
+	disk *diskHealth // tracks failed and hanging operations
 }
 
-// Files of the directory, beside those of package persist. Each holds text, so that a person can correct it.
-const (
-	uidFile     = "uid"
-	drainedFile = "drained" // exists while the cluster is drained: "true", or when connections are closed (RFC 3339)
-)
+func newStateDir(dir string) stateDir { return stateDir{dir: dir, disk: &diskHealth{}} }
+
+// uidFile has the cluster's uid. Like the directory's other files, it is text, so that an operator can correct it.
+const uidFile = "uid"
 
 // stateMu makes updates atomic within one process. Two processes must not share a directory.
 var stateMu sync.Mutex
@@ -56,7 +55,7 @@ func lostUIDRemedy(c *config.Config) string {
 // Read implements [persist.Backend]. Each key is a file.
 func (s stateDir) Read(ctx context.Context, key string) (string, error) {
 	var text string
-	err := s.runWithDeadline(ctx, func() (err error) {
+	err := s.disk.runWithDeadline(ctx, func() (err error) {
 		text, err = s.read(key)
 		return err
 	})
@@ -66,7 +65,8 @@ func (s stateDir) Read(ctx context.Context, key string) (string, error) {
 	return text, nil
 }
 
-// Update implements [persist.Backend].
+// Update implements [persist.Backend]. It replaces the text of a file with the result of change, which fails if the
+// stored text is invalid.
 func (s stateDir) Update(ctx context.Context, key string, change func(stored string) (string, error)) error {
 	stateMu.Lock()
 	defer stateMu.Unlock()
@@ -81,11 +81,9 @@ func (s stateDir) Update(ctx context.Context, key string, change func(stored str
 	}
 
 	if text != before {
-		err = s.runWithDeadline(ctx, func() error { return s.write(key, text) })
+		err = s.disk.runWithDeadline(ctx, func() error { return s.write(key, text) })
 	}
-	if s.failure != nil {
-		s.failure.record(err)
-	}
+	s.disk.recordUpdate(err)
 	return err
 }
 
@@ -113,11 +111,13 @@ func (s stateDir) read(name string) (string, error) {
 	return strings.TrimSpace(string(data)), nil
 }
 
-// write returns when the text is on disk, because an epoch must never be used twice.
+// write replaces a file atomically. It returns only when the text is on disk, because an epoch must not be used again
+// after a crash.
 func (s stateDir) write(name, text string) error {
 	path := filepath.Join(s.dir, name)
 	content := []byte(text + "\n")
 
+	// atomicfile needs space for a temporary file. On a full disk, write in place if that is safe.
 	err := atomicfile.Write(path, content, 0o644)
 	isFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 	if isFull && canOverwrite(path, content) {

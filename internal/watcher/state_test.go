@@ -13,7 +13,7 @@ import (
 )
 
 func TestUIDIsMadeOnce(t *testing.T) {
-	s := stateDir{dir: filepath.Join(t.TempDir(), "a", "b")}
+	s := newStateDir(filepath.Join(t.TempDir(), "a", "b"))
 	first, err := s.uid()
 	require.NoError(t, err)
 	require.NotEmpty(t, first)
@@ -23,7 +23,7 @@ func TestUIDIsMadeOnce(t *testing.T) {
 }
 
 func TestEpochsOnlyRise(t *testing.T) {
-	s := stateDir{dir: t.TempDir()}
+	s := newStateDir(t.TempDir())
 	for _, tt := range []struct{ atLeast, want uint64 }{{0, 1}, {0, 2}, {40, 41}, {7, 42}} {
 		got, err := (persist.Store{Backend: s}).NextEpoch(t.Context(), tt.atLeast)
 		require.NoError(t, err)
@@ -39,7 +39,7 @@ func TestNoEpochIsGivenTwice(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for range 4 {
-				epoch, err := persist.Store{Backend: stateDir{dir: dir}}.NextEpoch(t.Context(), 0)
+				epoch, err := persist.Store{Backend: newStateDir(dir)}.NextEpoch(t.Context(), 0)
 				mu.Lock()
 				if err != nil || given[epoch] {
 					t.Errorf("epoch %d: %v", epoch, err)
@@ -61,7 +61,7 @@ func TestCorruptStateErrors(t *testing.T) {
 		{"long", "epoch", strings.Repeat("1", maxStateFile+1), "is longer than 1048576 bytes; remove it"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := stateDir{dir: t.TempDir()}
+			s := newStateDir(t.TempDir())
 			require.NoError(t, os.WriteFile(filepath.Join(s.dir, tt.file), []byte(tt.text), 0o600))
 			_, err := (persist.Store{Backend: s}).NextEpoch(t.Context(), 0)
 			require.ErrorContains(t, err, tt.want)
@@ -71,7 +71,7 @@ func TestCorruptStateErrors(t *testing.T) {
 	t.Run("folder can't be made", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "file")
 		require.NoError(t, os.WriteFile(file, nil, 0o600))
-		_, err := stateDir{dir: filepath.Join(file, "state")}.uid()
+		_, err := newStateDir(filepath.Join(file, "state")).uid()
 		require.Error(t, err)
 	})
 }

@@ -64,15 +64,15 @@ func (w *Watcher) state() status.State {
 		Gaps:      w.decider.Gaps,
 
 		// Virtual IPs.
-		NoVirtualIP: w.virtual.last().Missing,
-		NoImports:   w.virtual.last().Refused,
+		NoVirtualIP: w.virtual.currentPlan().Missing,
+		NoImports:   w.virtual.currentPlan().Refused,
 		VirtualIPs:  c.Import.VirtualIPs,
 
 		// Connections between clusters: the gossip port and the tunnel.
 		Transport:      w.transport.Findings(),
-		Tunnels:        w.virtual.tunnels(),
+		Tunnels:        w.ownPods.tunnels(),
 		Reports:        &w.tunnelReports,
-		Imports:        w.virtual.imports.Statuses(),
+		Imports:        w.imports.Statuses(),
 		TakenPorts:     ptr.Deref(w.virtual.takenPorts.Load(), nil),
 		Pods:           w.pods.State(),
 		KeepIdentities: w.pods.KeepFor(),
@@ -100,17 +100,15 @@ func (w *Watcher) addLocalStatus(s *status.State) {
 	}
 
 	s.Installed = w.installation()
-	s.Hosts = w.hosts.State()
+	s.Hosts = w.hosts.steerer.State()
 	s.Nodes = w.source.NodeHealth()
-	s.UsableVirtualIPs = w.virtual.last().Usable
-	s.NotSaved = w.stateFailure.current()
+	s.UsableVirtualIPs = w.virtual.currentPlan().Usable
+	s.NotSaved = w.stateDir.disk.problem()
 	s.Viewer = w.replica.View()
 
-	// NoAddress also carries an outage of the API server, which takes precedence.
-	if problem := cmp.Or(w.apiOutage(), w.addressProblem.Load()); problem != nil {
-		s.NoAddress = problem.err
-		s.NoAddressSince = problem.since
-	}
+	problem := w.currentAPIProblem() // a missing gossip address, or an outage of the API server
+	s.NoAddress = problem.err
+	s.NoAddressSince = problem.since
 }
 
 // addMemberStatus adds the connected watchers, and those of their clusters that are absent from the table.
@@ -197,7 +195,8 @@ func (w *Watcher) outdated() []kube.Outdated {
 		return all
 	}
 
-	// Existing virtual IPs are left to the leader, which may see different gateway health.
+	// The leader may see different gateway health, and so write other endpoints than this watcher expects. Do not
+	// report that difference for a virtual IP that exists and has no other problem.
 	return slices.DeleteFunc(all, func(o kube.Outdated) bool {
 		isVirtualIP := o.Setting == virtualSetting || o.Setting == mcsSetting
 		return isVirtualIP && o.Problem == "" && len(w.replica.Gateways().VirtualIPs(o.Service)) > 0

@@ -23,7 +23,7 @@ func (w *Watcher) initTunnel() error {
 	w.tunnelReports = collector.Collector{
 		Cluster: w.config.Cluster,
 		Client:  report.NewClient(w.identity, 0),
-		Pods:    w.virtual.tunnels,
+		Pods:    w.ownPods.tunnels,
 		Metrics: w.metrics,
 	}
 	if w.config.Tunnel.Listen == "" {

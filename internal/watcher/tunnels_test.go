@@ -42,13 +42,13 @@ func TestPodsOfTheTunnel(t *testing.T) {
 		}
 		return s
 	}
-	v := &virtualIPs{namespace: "isthmus"}
+	v := &ownPods{namespace: "isthmus"}
 	require.Nil(t, v.tunnels(), "no Kubernetes")
-	v.local = sliced{}
+	v.source = sliced{}
 	require.Equal(t, []netip.AddrPort{}, v.tunnels(), "no Pod")
-	v.local = sliced{slices: []*discoveryv1.EndpointSlice{slice("10.0.0.1", "10.0.0.2", "10.0.0.3")}}
+	v.source = sliced{slices: []*discoveryv1.EndpointSlice{slice("10.0.0.1", "10.0.0.2", "10.0.0.3")}}
 	require.Equal(t, []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:8080"), netip.MustParseAddrPort("10.0.0.2:8080")}, v.tunnels())
-	v.local = sliced{slices: []*discoveryv1.EndpointSlice{slice("10.0.0.1", "10.0.0.2"), slice("fd00::1", "fd00::2")}}
+	v.source = sliced{slices: []*discoveryv1.EndpointSlice{slice("10.0.0.1", "10.0.0.2"), slice("fd00::1", "fd00::2")}}
 	require.Len(t, v.tunnels(), 2)
 }
 
@@ -82,11 +82,11 @@ func (l listing) CreatedServices(setting string) map[discovery.Key]*corev1.Servi
 }
 
 func TestTunnelPodIsListed(t *testing.T) {
-	v := &virtualIPs{local: listing{}}
+	v := &ownPods{source: listing{}}
 	_, known := v.isListed(nil)
 	require.False(t, known)
 
-	v.local = listing{isSynced: true, ready: map[string]string{"import": "10.0.0.1", "virtual": "10.0.0.2", "standard": "fd00::3"}}
+	v.source = listing{isSynced: true, ready: map[string]string{"import": "10.0.0.1", "virtual": "10.0.0.2", "standard": "fd00::3"}}
 	for addr, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": true, "fd00::3": true, "10.0.0.9": false, "10.0.0.4": false} {
 		listed, known := v.isListed([]netip.Addr{netip.MustParseAddr(addr)})
 		require.True(t, known)

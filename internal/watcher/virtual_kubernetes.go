@@ -1,6 +1,8 @@
 package watcher
 
 import (
+	"context"
+
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 
@@ -9,10 +11,22 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
-// On Kubernetes, a virtual IP is the ClusterIP of a Service that the leader creates for a service of the clusterset.
-// This file gives package virtual the existing objects, in a virtual.World, and gives the source the planned ones.
+// virtualServices reconciles the virtual IPs on Kubernetes, where each is the ClusterIP of a Service that Isthmus
+// creates. It reads the existing objects from the source, and package virtual computes a plan from them. The source
+// then gets the desired objects from the callbacks that makers returns, and the leader's source writes them.
+type virtualServices struct {
+	ips       *virtualIPs // keeps the plan
+	source    objects
+	namespace string // the watcher's namespace
+	pods      *pods.Index
+	imports   *failover.Controller // manages the users' Services that have isthmus.dev/import
+
+	isRetired bool // `isthmus retire` has removed the local cluster from the clusterset
+}
 
 // The source groups the objects that it creates by the setting of watcher.yaml that asks for them.
 const (
@@ -35,74 +49,77 @@ type objects interface {
 	SelectsPods(service discovery.Key) bool
 }
 
-// reconcileKubernetes completes world with the local objects, plans the virtual IPs, and has the source (v.local)
-// write the changes. before is the previous plan.
-func (v *virtualIPs) reconcileKubernetes(c *config.Config, before virtual.IPs, world virtual.World) {
-	world.Existing = v.existing()
-	if world.Existing == nil {
-		return // the source has not read the cluster yet
+// run reconciles the virtual IPs until ctx ends.
+func (v *virtualServices) run(ctx context.Context) error {
+	return wake.OnChange(ctx, virtualDebounce, virtualResync, v.reconcileKubernetes,
+		v.ips.table.Changed, v.ips.replica.Changed, v.source.CreatedChanged)
+}
+
+// reconcileKubernetes computes the next plan, has the source write the changes, and announces the plan to the agents
+// and the tunnel.
+func (v *virtualServices) reconcileKubernetes() {
+	c := v.ips.live.Load()
+	previous := v.ips.currentPlan()
+	inputs, isSynced := v.readInputs(c)
+	if !isSynced {
+		return
 	}
 
-	world.Slices = func(service discovery.Key) []*discoveryv1.EndpointSlice {
+	// A retired cluster still updates its importing Services. It keeps its last plan, so that the tunnel keeps its listeners.
+	v.updateRetired(c.Cluster)
+	inputs.Imported = v.updateImports(c, previous, inputs.Tunnel)
+	if v.isRetired {
+		return
+	}
+
+	plan := previous.Next(inputs)
+	v.ips.setPlan(plan) // before LookAt, which has the source call the makers
+	changed := plan.Since(previous)
+	for _, service := range changed {
+		v.source.LookAt(service)
+	}
+	v.ips.announce(plan.Usable, plan.Ports)
+}
+
+// readInputs gathers the inputs of a plan. isSynced is false until the source has read the cluster.
+func (v *virtualServices) readInputs(c *config.Config) (inputs virtual.World, isSynced bool) {
+	inputs = v.ips.commonInputs(c)
+	existing := v.existing()
+	if existing == nil {
+		return inputs, false
+	}
+
+	inputs.Existing = existing
+	inputs.Slices = func(service discovery.Key) []*discoveryv1.EndpointSlice {
 		namespace := v.namespace
-		// A Standard virtual IP is one of mcsSetting, and so is in the service's own namespace.
-		if world.Existing[service].Standard {
+		if isMCS := existing[service].Standard; isMCS {
 			namespace, _ = service.Split()
 		}
-		return v.local.Slices(discovery.MakeKey(namespace, virtual.Name(service)))
+		return v.source.Slices(discovery.MakeKey(namespace, virtual.Name(service)))
 	}
 
 	tunnelKey := discovery.MakeKey(v.namespace, tunnelService)
-	world.Tunnel = v.local.Slices(tunnelKey)
-	if svc := v.local.Service(tunnelKey); svc != nil {
-		world.TunnelSelector = svc.Spec.Selector
+	inputs.Tunnel = v.source.Slices(tunnelKey)
+	if svc := v.source.Service(tunnelKey); svc != nil {
+		inputs.TunnelSelector = svc.Spec.Selector
 	}
 
-	// Two kinds of EndpointSlices show which of the tunnel's ports are assigned already: reservations, which record
-	// a service's port numbers, and the slices of Services with isthmus.dev/import.
-	world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
-	world.Listed = v.local.ImportSlices()
+	// The tunnel listens on separate ports for each service. Two kinds of EndpointSlices show which ports are assigned
+	// already: reservations, which exist only to record that, and the slices of importing Services.
+	inputs.Reserved = v.source.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
+	inputs.Listed = v.source.ImportSlices()
+
 	if c.MCS {
-		world.Namespace = v.local.Namespace
+		inputs.Namespace = v.source.Namespace
 	}
-
-	// Services with isthmus.dev/import are updated even in a retired cluster.
-	v.updateRetired(c.Cluster)
-	if v.imports.Source != nil {
-		options := failover.Options{
-			Cilium:           c.Import.Cilium,
-			ExternalServices: c.Import.ExternalServices,
-			NoPodIdentity:    v.pods.State().Disabled,
-			IsRetired:        v.isRetired,
-		}
-		world.Imported = v.imports.Update(options, before, world.Tunnel)
-	}
-	if v.isRetired {
-		return // the tunnel keeps its listeners
-	}
-
-	// Store the plan first: LookAt has the source call the makers, which read it.
-	plan := before.Next(world)
-	v.plan.Store(&plan)
-	for _, service := range plan.Since(before) {
-		v.local.LookAt(service)
-	}
-	v.sendToAgents(plan.Usable, plan.Ports)
-}
-
-// updateRetired notes whether the local cluster has given up its name (`isthmus retire`). A retirement that was undone
-// counts until the local records are back: a watcher that started meanwhile has none until the leader publishes again.
-func (v *virtualIPs) updateRetired(cluster string) {
-	hasRecords := discovery.FindCluster(*v.table.Records(), cluster) != nil
-	awaitsRecords := v.isRetired && !hasRecords
-	v.isRetired = v.replica.Retired(cluster) || awaitsRecords
+	return inputs, true
 }
 
 // existing returns the virtual IPs that Kubernetes has, or nil if they are not known yet.
-func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
+func (v *virtualServices) existing() map[discovery.Key]virtual.Existing {
 	existing := map[discovery.Key]virtual.Existing{}
 	for _, setting := range []string{virtualSetting, mcsSetting} {
-		created := v.local.CreatedServices(setting)
+		created := v.source.CreatedServices(setting)
 		if created == nil {
 			return nil
 		}
@@ -125,7 +142,7 @@ func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
 
 // describeExisting describes the Service of a virtual IP. If it has a selector, Kubernetes writes its EndpointSlices:
 // Empty says that there are none yet, and Selects that Kubernetes has put endpoints into them.
-func (v *virtualIPs) describeExisting(svc *corev1.Service, isMCS bool) virtual.Existing {
+func (v *virtualServices) describeExisting(svc *corev1.Service, isMCS bool) virtual.Existing {
 	ip := virtual.Existing{
 		Addresses: svc.Spec.ClusterIPs,
 		Standard:  isMCS,
@@ -134,14 +151,37 @@ func (v *virtualIPs) describeExisting(svc *corev1.Service, isMCS bool) virtual.E
 	}
 	if ip.Selector {
 		key := discovery.MakeKey(svc.Namespace, svc.Name)
-		ip.Empty = len(v.local.Slices(key)) == 0
-		ip.Selects = v.local.SelectsPods(key)
+		ip.Empty = len(v.source.Slices(key)) == 0
+		ip.Selects = v.source.SelectsPods(key)
 	}
 	return ip
 }
 
+// updateRetired sets isRetired. If a retirement is undone, it stays set until the leader has published the local
+// records again, because a watcher that started in the meantime has none to plan from.
+func (v *virtualServices) updateRetired(cluster string) {
+	hasRecords := discovery.FindCluster(*v.ips.table.Records(), cluster) != nil
+	awaitsRecords := v.isRetired && !hasRecords
+	v.isRetired = v.ips.replica.Retired(cluster) || awaitsRecords
+}
+
+// updateImports reconciles the importing Services. It returns the services that they import, for which the tunnel must listen.
+func (v *virtualServices) updateImports(c *config.Config, plan virtual.IPs, tunnel []*discoveryv1.EndpointSlice) map[discovery.Key]bool {
+	if v.imports.Source == nil {
+		return nil // tests run without the controller
+	}
+
+	options := failover.Options{
+		Cilium:           c.Import.Cilium,
+		ExternalServices: c.Import.ExternalServices,
+		NoPodIdentity:    v.pods.State().Disabled,
+		IsRetired:        v.isRetired,
+	}
+	return v.imports.Update(options, plan, tunnel)
+}
+
 // makers returns, for each setting, the function from which the source gets the desired objects of a service.
-func (v *virtualIPs) makers() map[string]kube.Maker {
+func (v *virtualServices) makers() map[string]kube.Maker {
 	return map[string]kube.Maker{
 		virtualSetting:   v.makerFor(virtualSetting),
 		mcsSetting:       v.makerFor(mcsSetting),
@@ -149,13 +189,14 @@ func (v *virtualIPs) makers() map[string]kube.Maker {
 	}
 }
 
-// makerFor returns the maker for virtualSetting or mcsSetting. A reservation, the object that records a service's port
-// numbers, is in the watcher's namespace, and so always belongs to virtualSetting.
-func (v *virtualIPs) makerFor(setting string) kube.Maker {
+// makerFor returns the maker for virtualSetting or mcsSetting.
+func (v *virtualServices) makerFor(setting string) kube.Maker {
 	isMCS := setting == mcsSetting
 	return func(service discovery.Key) (wanted []kube.Object, known bool) {
-		plan := v.last()
-		all, known := plan.Objects(service, isMCS, v.namespace, v.local.ServingSlices(service))
+		plan := v.ips.currentPlan()
+		all, known := plan.Objects(service, isMCS, v.namespace, v.source.ServingSlices(service))
+
+		// All reservations are in the watcher's namespace, and so belong to virtualSetting.
 		if reservation := plan.Reservation(service, v.namespace); reservation != nil && !isMCS {
 			all = append(all, reservation)
 		}

@@ -27,7 +27,7 @@ func TestTenantCannotReplaceVirtualIP(t *testing.T) {
 	service := func(name, addr string) *corev1.Service {
 		return &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: corev1.ServiceSpec{ClusterIPs: []string{addr}}}
 	}
-	v := &virtualIPs{local: bySetting{services: map[string]map[discovery.Key]*corev1.Service{
+	v := &virtualServices{source: bySetting{services: map[string]map[discovery.Key]*corev1.Service{
 		virtualSetting: {"web.shop": service(virtual.Name("web.shop"), "10.96.0.1")},
 		mcsSetting: {
 			"web.shop": service(virtual.Name("web.shop"), "10.96.0.2"), "db.shop": service(virtual.Name("db.shop"), "10.96.0.3"), "a.aaa": service("mine", "10.96.0.4"),
@@ -48,7 +48,7 @@ func TestTenantCannotBlockRemoteGateway(t *testing.T) {
 				Gateways: []discovery.Gateway{{Kind: discovery.GatewayStatic, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}},
 			}}}, discovery.Version{Epoch: 1})
 		}
-		w := &Watcher{virtual: &virtualIPs{namespace: "isthmus"}, config: &config.Config{
+		w := &Watcher{namespace: "isthmus", config: &config.Config{
 			Source: config.Source{Kubernetes: &config.KubernetesSource{}}, Security: config.Security{IsolateNamespaces: true, TrustedNamespaces: []string{"ingress"}},
 		}}
 		require.Len(t, discovery.ConflictsTrusting(table, "west", nil, nil, w.trustsGateways), conflicts, namespace)

@@ -23,11 +23,12 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 )
 
 // createdServices are the virtual IPs of a cluster. They are created as soon as somebody looks.
 type createdServices struct {
-	v      *virtualIPs
+	v      *virtualServices
 	signal discovery.Signal
 	mu     sync.Mutex
 	all    map[discovery.Key]*corev1.Service
@@ -120,12 +121,15 @@ func (w *virtualWorld) limit(most int) {
 func inVirtualWorld(t *testing.T, has []discovery.Key, test func(w *virtualWorld)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newVirtualWorld(t)
-		w.created = &createdServices{v: w.virtualIPs, all: map[discovery.Key]*corev1.Service{}, slices: map[discovery.Key][]*discoveryv1.EndpointSlice{}}
+		v := &virtualServices{ips: w.virtualIPs, namespace: "isthmus", imports: &failover.Controller{}}
+		w.created = &createdServices{
+			v: v, all: map[discovery.Key]*corev1.Service{}, slices: map[discovery.Key][]*discoveryv1.EndpointSlice{},
+		}
 		for _, service := range has {
 			w.created.all[service] = &corev1.Service{Spec: corev1.ServiceSpec{ClusterIPs: []string{"10.96.0.100"}}}
 		}
-		w.local = w.created
-		go func() { _ = w.run(t.Context()) }()
+		v.source = w.created
+		go func() { _ = v.run(t.Context()) }()
 		test(w)
 	})
 }
@@ -138,7 +142,7 @@ func newVirtualWorld(t *testing.T) *virtualWorld {
 	require.NoError(t, err)
 	w := &virtualWorld{T: t}
 	w.virtualIPs = &virtualIPs{
-		namespace: "isthmus", table: table, replica: r, live: new(atomic.Pointer[config.Config]),
+		table: table, replica: r, live: new(atomic.Pointer[config.Config]),
 		decider: answer.New(answer.Source{Table: table, Viewer: r.View, Gateways: r.Gateways, Heard: r.Heard}, slog.New(slog.DiscardHandler)),
 	}
 	w.limit(1000)
@@ -212,7 +216,7 @@ func TestVirtualIPsFollow(t *testing.T) {
 		w.publish("east", 1, "web 30080", "plain 80")
 		w.require("web.shop")
 		require.Empty(t, w.replica.Gateways().Virtual, "kube-proxy may not know it yet")
-		time.Sleep(virtual.NewFor + virtualEvery)
+		time.Sleep(virtual.NewFor + virtualResync)
 		require.Len(t, w.replica.Gateways().Virtual, 1)
 
 		w.publish("north", 2, "web 31080")
@@ -228,7 +232,7 @@ func TestVirtualIPsFollow(t *testing.T) {
 		w.limit(1)
 		w.set(discovery.VirtualIPsAlways)
 		w.require("web.shop")
-		require.Equal(t, 1, w.last().Missing)
+		require.Equal(t, 1, w.currentPlan().Missing)
 		w.limit(2)
 		time.Sleep(time.Second)
 		w.require("web.shop", "plain.shop")
@@ -246,7 +250,7 @@ func TestVirtualIPsOnLoopback(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newVirtualWorld(t)
 			w.live.Store(&config.Config{Import: config.Import{MaxVirtualIPs: 10}, Tunnel: config.Tunnel{Listen: listen}})
-			go func() { _ = w.run(t.Context()) }()
+			go func() { _ = w.runLoopback(t.Context()) }()
 			time.Sleep(time.Second)
 			if listen == "" {
 				require.Equal(t, map[discovery.Key][]netip.Addr{}, w.replica.Gateways().Virtual, "agents forget those of a tunnel that has gone")

@@ -33,11 +33,11 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/transport"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/internal/pkg/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pkg/logqueue"
-	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/agents"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
@@ -90,6 +90,8 @@ type Watcher struct {
 	source     source
 	settingsMu sync.Mutex           // held while the source gets new settings
 	client     kubernetes.Interface // nil without an API server
+	namespace  string               // the watcher's namespace; "" without an API server
+	stateDir   stateDir             // unused with an API server
 	uid        string               // the cluster's UID from the state directory; "" with an API server
 	endpoints  *probe.Endpoints     // checks the local endpoints that no kubelet checks
 	publisher  *replica.Publisher
@@ -113,31 +115,34 @@ type Watcher struct {
 	tunnel        *tunnel.Process // nil unless the tunnel runs in this process
 	tunnelReports collector.Collector
 	pods          *pods.Index // the local Pods, by which the tunnel identifies its clients
+	ownPods       ownPods     // the Pods of the agents and of the tunnel
 	relayChecks   *relay.Checker
 	virtual       *virtualIPs
-	hosts         *steer.Steerer
+	runVirtualIPs func(context.Context) error // reconciles them as Services or on loopback, depending on the source
+	imports       failover.Controller         // manages the Services with isthmus.dev/import
+	hosts         *publishedHosts
 
 	// The HTTP API, and the problems that it reports: api.go, status.go.
-	http           net.Listener
-	api            *status.Server
-	findings       findings
-	agents         agents.Checker
-	dns            *clusterdns.Checker        // nil unless the watcher runs in a Pod
-	addressProblem atomic.Pointer[apiProblem] // from findAddress; nil before its first call
-	stateFailure   writeFailure
-	absent         firstSeen // remote clusters that are connected and have published nothing
+	http          net.Listener
+	api           *status.Server
+	findings      findings
+	agents        agents.Checker
+	dns           *clusterdns.Checker           // nil unless the watcher runs in a Pod
+	addressLookup atomic.Pointer[addressLookup] // the last one; nil before the first
+	absent        firstSeen                     // remote clusters that are connected and have published nothing
 }
 
 // New reads all files and binds all ports of a watcher, so that errors show before anything runs.
 // Close the watcher if it is not run.
 func New(c *config.Config, o Options) (*Watcher, error) {
 	w := &Watcher{
-		options: o,
-		config:  c,
-		log:     o.Logger.With("self", c.Cluster),
-		table:   discovery.NewTable(),
-		pods:    pods.NewIndex(),
-		metrics: prometheus.NewRegistry(),
+		options:  o,
+		config:   c,
+		log:      o.Logger.With("self", c.Cluster),
+		stateDir: newStateDir(c.State),
+		table:    discovery.NewTable(),
+		pods:     pods.NewIndex(),
+		metrics:  prometheus.NewRegistry(),
 	}
 	w.metrics.MustRegister(
 		collectors.NewGoCollector(),
@@ -207,8 +212,8 @@ func (w *Watcher) parts() []lifecycle.Part {
 		{Name: "shared checks", Run: w.shareChecks},
 
 		// Run the optional layers.
-		{Name: "published hosts", Run: w.followHosts},
-		{Name: "virtual IPs", Run: w.virtual.run},
+		{Name: "published hosts", Run: w.hosts.run},
+		{Name: "virtual IPs", Run: w.runVirtualIPs},
 		{Name: "tunnel", Run: w.tunnel.Run, Ending: tunnelGrace},
 
 		// Find the remote addresses that local clients cannot use.

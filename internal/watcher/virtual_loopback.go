@@ -1,0 +1,58 @@
+package watcher
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/netip"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+)
+
+// Without Kubernetes, the virtual IP of a service is an address in 127.0.0.0/8. The tunnel in the watcher's process
+// listens there, and forwards the connections of clients on this machine.
+
+// runLoopback reconciles the virtual IPs until ctx ends.
+func (v *virtualIPs) runLoopback(ctx context.Context) error {
+	hasTunnel := v.live.Load().Tunnel.Listen != ""
+	if !hasTunnel {
+		// There can be no virtual IPs, but agents may still know those of a tunnel that has been removed.
+		v.replica.SetVirtualIPs(map[discovery.Key][]netip.Addr{})
+		<-ctx.Done()
+		return nil
+	}
+
+	return wake.OnChange(ctx, virtualDebounce, virtualResync, v.reconcileLoopback, v.table.Changed, v.replica.Changed)
+}
+
+// reconcileLoopback computes the next plan for the virtual IPs, and announces it to the agents and the tunnel.
+func (v *virtualIPs) reconcileLoopback() {
+	c := v.live.Load()
+	previous := v.currentPlan()
+	inputs := v.commonInputs(c)
+	inputs.Loopback = true
+
+	// A first plan selects the services that need a virtual IP.
+	draft := previous.Next(inputs)
+	if draft.Ports == nil {
+		return // the inputs are incomplete, so agents keep the addresses that they know
+	}
+
+	// OnLoopback derives their addresses from a name for this tunnel, such as "west:7947". The port is part of that
+	// name, because two demos on one machine have the same cluster names. The final plan includes the addresses.
+	_, port, _ := net.SplitHostPort(c.Tunnel.Listen)
+	inputs.Existing = draft.OnLoopback(c.Cluster + ":" + port)
+	plan := draft.Next(inputs)
+	addrs := plan.Usable
+
+	// A service that arrived between the two plans has no address yet. Omit its ports, or tunnels of earlier releases
+	// would listen for it on all addresses.
+	ports := maps.Clone(plan.Ports)
+	maps.DeleteFunc(ports, func(service discovery.Key, _ []discovery.VirtualPort) bool {
+		return len(addrs[service]) == 0
+	})
+
+	v.setPlan(plan)
+	v.announce(addrs, ports)
+}
