@@ -40,7 +40,8 @@ func NextBand(previous Band, rtt time.Duration) Band {
 		}
 	}
 
-	return min(Band(1+bits.Len64(uint64(rtt/bandUnit))), Bands)
+	doublings := bits.Len64(uint64(rtt / bandUnit)) // 0 below 1 ms, 1 below 2 ms, 2 below 4 ms, and so on
+	return min(Band(1+doublings), Bands)
 }
 
 // bandEnd returns the first time above a band.

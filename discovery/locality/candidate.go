@@ -48,6 +48,15 @@ func (c *Candidate) IsDown() bool {
 	return c.Health.IsDown || isGatewayDown
 }
 
+// isIgnored reports whether the caller wants a decision as if the cluster did not exist.
+func (c *Candidate) isIgnored() bool { return c.Drained }
+
+// isDrainedByOperator reports whether the cluster should get traffic only if no other one is available.
+func (c *Candidate) isDrainedByOperator() bool { return c.Spare }
+
+// lacksReadyEndpoint reports whether no endpoint is ready, and no failover delay makes up for that.
+func (c *Candidate) lacksReadyEndpoint() bool { return c.Ready == 0 && !c.Holds }
+
 // endpoints returns the numbers of endpoints that count in the decision, with Holds applied.
 func (c *Candidate) endpoints() (ready, total uint64) {
 	if c.Holds {

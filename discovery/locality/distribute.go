@@ -1,90 +1,111 @@
 package locality
 
-// A distribute rule replaces "the nearest first" with percentages, such as 80 for us-west1/* and 20 for us-east1/*.
-// Each pattern with its percentage is a portion. A load is a fraction of all answers, with fullLoad for 100 %, and a
-// group has the candidates that share one. Health is the part of its load that a group has enough ready endpoints for.
-// If the health of us-west1 above is 50 %, the weights become 40 and 20, so it gets two thirds of the answers.
-// shares.go has health, spill and scale.
+import "github.com/isthmus-dns/isthmus/discovery"
 
-// The candidates of a portion form two adjacent groups.
+// A distribute rule replaces "the nearest cluster first" with a percentage for each destination:
+//
+//	us-west1/*: 80
+//	us-east1/*: 20
+//
+// Each percentage is multiplied by the destination's health. If us-west1 has only half of the ready endpoints that it
+// needs, the ratio becomes 40 to 20, and it gets two thirds of the answers. This is Envoy's "Locality weighted load
+// balancing".
+
+// destination is one entry of a distribute rule.
+type destination struct {
+	pattern Pattern
+	percent uint32
+	text    string // as written, for explanations
+}
+
+// The clusters of a destination form two groups. The second gets answers only if the first has too few ready endpoints.
+// All groups are in one slice: [us-west1 regular, us-west1 demoted, us-east1 regular, us-east1 demoted].
 const (
 	regularGroup = iota
-	demotedGroup // the candidates that are demoted because they send no heartbeats
-	groupsPerPortion
+	demotedGroup // the clusters that have stopped sending heartbeats
+	groupsPerDestination
 )
 
-// applyDistributeRule divides the answers by the viewer's distribute rule. It returns false if there is no such rule,
-// or if the rule matches no eligible candidate.
-func (d *decision) applyDistributeRule() bool {
-	if len(d.portions) == 0 {
-		return false
+// splitByDistributeRule gives each group its load, which is its part of all answers. It returns false if the viewer has
+// no distribute rule, or if the rule matches no eligible candidate.
+func (d *decision) splitByDistributeRule() (answerSplit, bool) {
+	if len(d.destinations) == 0 {
+		return answerSplit{}, false
 	}
-	d.buildGroups(groupsPerPortion*len(d.portions), (*placement).portionGroup)
-	return distribute(d.groups, d.portions, d.spillBelow)
-}
+	split := d.groupCandidates(byDistributeRule, groupsPerDestination*len(d.destinations))
 
-// portionGroup returns the index of a candidate's group under a distribute rule.
-func (p *placement) portionGroup() int {
-	switch {
-	case p.portion == noPortion:
-		return noGroup
-	case p.isDemoted:
-		return groupsPerPortion*p.portion + demotedGroup
+	weights := make([]uint64, len(d.destinations))
+	var totalWeight uint64
+	for i := range d.destinations {
+		weights[i] = effectiveWeight(d.destinations[i].percent, split.destinationGroups(i), d.spillBelow)
+		totalWeight += weights[i]
 	}
-	return groupsPerPortion*p.portion + regularGroup
-}
-
-func groupsOfPortion(groups []group, portion int) []group {
-	first := groupsPerPortion * portion
-	return groups[first : first+groupsPerPortion]
-}
-
-// distribute divides all answers among the patterns of a distribute rule. This is Envoy's
-// algorithm for weighted localities ("Locality weighted load balancing"):
-//
-//	effective(L) = weight(L) × health(L)
-//	load(L) = effective(L) / Σ effective
-//
-// Within a pattern, the load spills from its regular group to the demoted one. distribute returns false if no pattern
-// has an eligible candidate.
-func distribute(groups []group, to []portion, spillBelow uint32) bool {
-	effective := make([]uint64, len(to))
-	var total uint64
-	for i := range to {
-		pair := groupsOfPortion(groups, i)
-		healthy := pair[regularGroup].healthy + pair[demotedGroup].healthy
-		endpoints := pair[regularGroup].total + pair[demotedGroup].total
-
-		// Health is at most fullLoad, 2^62. The weights sum to less than 2^14: at most 100 patterns of at most 100.
-		// So dropping 14 bits keeps total within 64 bits.
-		effective[i] = uint64(to[i].weight) * (health(healthy, endpoints, spillBelow) >> 14)
-		total += effective[i]
-	}
-	if total == 0 {
-		return false
+	if totalWeight == 0 {
+		return answerSplit{}, false
 	}
 
 	// Scaling the running sum, instead of each weight, makes the rounded loads add up exactly.
 	var weightSoFar, assigned uint64
-	for i := range to {
-		weightSoFar += effective[i]
-		upTo := scale(fullLoad, weightSoFar, total)
-		// This stores the result: the pattern's two groups share the range [assigned, upTo) of all answers.
-		spill(groupsOfPortion(groups, i), assigned, upTo-assigned, spillBelow)
-		assigned = upTo
+	for i, weight := range weights {
+		weightSoFar += weight
+		load := scale(hundredPercent, weightSoFar, totalWeight) - assigned
+		spill(split.destinationGroups(i), assigned, load, d.spillBelow) // divides the load between the two groups
+		assigned += load
 	}
-	return true
+	return split, true
 }
 
-// portionWeight returns a candidate's weight among all candidates of a distribute rule, which
-// are one tier. It is the candidate's part of its pattern's load, in 1/10,000 of all answers.
-func (d *decision) portionWeight(place *placement, weight uint64) uint64 {
-	const parts = 10_000
-	pair := groupsOfPortion(d.groups, place.portion)
-	load := pair[regularGroup].load + pair[demotedGroup].load
+// effectiveWeight multiplies a destination's percentage by the combined health of its two groups.
+func effectiveWeight(percent uint32, pair []group, spillBelow uint32) uint64 {
+	combined := group{
+		ready: pair[regularGroup].ready + pair[demotedGroup].ready,
+		total: pair[regularGroup].total + pair[demotedGroup].total,
+	}
 
-	// parts × (load / fullLoad) × (weight / the group's weight), but at least 1.
-	// scale rounds down, so twice the value is computed, and then halved to the nearest number.
-	double := scale(2*parts, scale(load, weight, d.groups[place.group].weight), fullLoad)
-	return max((double+1)/2, 1)
+	// A health takes up to 62 bits. It gives up some precision, so that the sum of all products fits 64 bits.
+	const percentBits = 14 // enough for 100 destinations of 100 % each
+	return uint64(percent) * (combined.health(spillBelow) >> percentBits)
+}
+
+// destinationGroups returns the regular and the demoted group of the destination with the given index.
+func (s answerSplit) destinationGroups(index int) []group {
+	first := groupsPerDestination * index
+	return s.groups[first : first+groupsPerDestination]
+}
+
+// noDestination is the destination index of a candidate that no pattern matches.
+const noDestination = -1
+
+// matchDestination returns the index of the first destination that matches a locality, or noDestination.
+func matchDestination(destinations []destination, l discovery.Locality) int {
+	for i := range destinations {
+		if destinations[i].pattern.Match(l) {
+			return i
+		}
+	}
+	return noDestination
+}
+
+// destinationGroupIndex returns the index of a candidate's group in the slice of all groups.
+func destinationGroupIndex(place *placement) int {
+	switch {
+	case place.destination == noDestination:
+		return noGroup
+	case place.isDemoted:
+		return groupsPerDestination*place.destination + demotedGroup
+	}
+	return groupsPerDestination*place.destination + regularGroup
+}
+
+// basisPoints converts a candidate's weight within its group to 1/10,000 of all answers, so that it can be compared
+// across destinations. For example, each of two equal clusters in "us-west1/*: 80" gets 4,000. The minimum is 1.
+func (s answerSplit) basisPoints(place *placement, weight uint64) uint64 {
+	pair := s.destinationGroups(place.destination)
+	destinationLoad := pair[regularGroup].load + pair[demotedGroup].load
+	groupWeight := s.groups[destinationGroupIndex(place)].weight
+	candidateLoad := scale(destinationLoad, weight, groupWeight)
+
+	halfPoints := scale(2*10_000, candidateLoad, hundredPercent)
+	rounded := (halfPoints + 1) / 2
+	return max(rounded, 1)
 }

@@ -15,9 +15,8 @@
 // Its steps:
 //
 //	tiers.go, band.go      how near a cluster is, by locality or by latency
-//	admission.go           which clusters are eligible
-//	priority.go            which of those their owners have put first
-//	shares.go              each tier's share of the answers
+//	eligibility.go         which clusters may get answers, by their health and their owner's priorities
+//	shares.go, spill.go    each tier's share of the answers
 //	distribute.go          the shares under a distribute rule
 //	verdict.go             the result for each cluster
 //

@@ -1,6 +1,7 @@
 package locality
 
 import (
+	"cmp"
 	"slices"
 	"sort"
 )
@@ -32,6 +33,49 @@ func (p *Plan) Pick(r uint64) int {
 	return p.chosen[sort.Search(len(p.bounds), func(i int) bool { return r < p.bounds[i] })]
 }
 
+// listChosen lists the candidates that get answers. It sorts them by their group (usually a tier) and then by name,
+// because a plan must not depend on the order of the candidates.
+func (p *Plan) listChosen(d *decision, split answerSplit) {
+	for i := range p.Verdicts {
+		if p.Verdicts[i].In {
+			p.chosen = append(p.chosen, i)
+		}
+	}
+
+	slices.SortFunc(p.chosen, func(a, b int) int {
+		byGroup := cmp.Compare(split.groupIndex(&d.placements[a]), split.groupIndex(&d.placements[b]))
+		return cmp.Or(byGroup, cmp.Compare(d.candidates[a].Cluster, d.candidates[b].Cluster))
+	})
+}
+
+// assignRanges gives each chosen candidate a range in proportion to its share. Each group already has the part of the
+// answers from g.start to g.start + g.load, which its candidates divide by weight.
+func (p *Plan) assignRanges(d *decision, split answerSplit) {
+	if len(p.chosen) < 2 {
+		return
+	}
+
+	allButLast := p.chosen[:len(p.chosen)-1]
+	p.bounds = make([]uint64, 0, len(allButLast))
+	currentGroup := noGroup
+	var weightSoFar uint64 // within the current group
+	for _, i := range allButLast {
+		if index := split.groupIndex(&d.placements[i]); index != currentGroup {
+			currentGroup = index
+			weightSoFar = 0
+		}
+		weightSoFar += d.weight(i)
+
+		// end is less than 100 %, because it is rounded down and another candidate follows.
+		g := split.groups[currentGroup]
+		end := g.start + scale(g.load, weightSoFar, g.weight)
+		p.bounds = append(p.bounds, boundAt(end))
+	}
+}
+
+// boundAt maps a fixed-point fraction below hundredPercent to the 64-bit numbers: 50 % becomes 2^63.
+func boundAt(fraction uint64) uint64 { return fraction * (1 << 64 / hundredPercent) }
+
 // Without returns the plan for the traffic that one candidate does not get. The others keep their proportions, which
 // they would not in a decision without that candidate: its neighbours would inherit its share.
 func (p *Plan) Without(candidate int) *Plan {
@@ -55,38 +99,11 @@ func (p *Plan) Without(candidate int) *Plan {
 	var sum float64
 	for n, i := range rest.chosen {
 		if n > 0 {
-			end := min(uint64(sum*fullLoad), fullLoad-1)
-			rest.bounds = append(rest.bounds, end*rangePerLoad)
+			end := min(uint64(sum*hundredPercent), hundredPercent-1)
+			rest.bounds = append(rest.bounds, boundAt(end))
 		}
 		rest.Verdicts[i].Share /= total
 		sum += rest.Verdicts[i].Share
 	}
 	return rest
-}
-
-// rangePerLoad scales a load below fullLoad to the space of 64-bit numbers.
-// A load is a fraction of all answers in fixed point, with fullLoad for 100 %.
-const rangePerLoad = 1 << 64 / fullLoad
-
-// assignRanges gives each chosen candidate a range of 64-bit numbers in proportion to its share.
-// Each group (usually a tier) already has a range, which its candidates divide by weight.
-func (p *Plan) assignRanges(d *decision) {
-	if len(p.chosen) < 2 {
-		return
-	}
-
-	p.bounds = make([]uint64, 0, len(p.chosen)-1)
-	var weightSoFar uint64 // within the current group
-	for n, i := range p.chosen[:len(p.chosen)-1] {
-		groupIndex := d.placements[i].group
-		if n > 0 && groupIndex != d.placements[p.chosen[n-1]].group {
-			weightSoFar = 0
-		}
-		weightSoFar += d.weight(i)
-
-		g := d.groups[groupIndex]
-		// end is less than fullLoad, because it is rounded down and another candidate follows.
-		end := g.begin + scale(g.load, weightSoFar, g.weight)
-		p.bounds = append(p.bounds, end*rangePerLoad)
-	}
 }

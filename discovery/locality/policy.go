@@ -24,14 +24,7 @@ type Policy struct {
 // distribution is a compiled Distribute rule.
 type distribution struct {
 	from Pattern
-	to   []portion // the most specific first
-}
-
-// portion is the share of one pattern in a distribute rule, such as "us-west1/*: 80".
-type portion struct {
-	pattern Pattern
-	weight  uint32
-	text    string // as written, for explanations
+	to   []destination // the patterns with their percentages, the most specific first
 }
 
 // Policies are the compiled policies of all services. They are immutable. A nil *Policies
@@ -147,11 +140,11 @@ func compileDistribute(d Distribute) distribution {
 	rule.from, _ = ParsePattern(d.From)
 	for text, weight := range d.To {
 		pattern, _ := ParsePattern(text)
-		rule.to = append(rule.to, portion{pattern, weight, fmt.Sprintf("%s: %d", truncate(text), weight)})
+		rule.to = append(rule.to, destination{pattern, weight, fmt.Sprintf("%s: %d", truncate(text), weight)})
 	}
 
 	// Pick's range is divided in this order, so the order must not be the map's.
-	slices.SortFunc(rule.to, func(a, b portion) int {
+	slices.SortFunc(rule.to, func(a, b destination) int {
 		return cmp.Or(cmp.Compare(b.pattern.specificity(), a.pattern.specificity()), cmp.Compare(a.text, b.text))
 	})
 	return rule
@@ -166,6 +159,14 @@ func truncate(text string) string {
 	return text
 }
 
+// spillBelow returns the percentage of ready endpoints that a tier needs to keep all of its traffic.
+func (p *Policy) spillBelow() uint32 {
+	if p.rules.SpillBelow == nil {
+		return DefaultSpillBelow
+	}
+	return *p.rules.SpillBelow
+}
+
 // failoverFrom returns the regions that take over from a region.
 func (p *Policy) failoverFrom(region string) []string {
 	for _, f := range p.rules.Failover {
@@ -176,25 +177,15 @@ func (p *Policy) failoverFrom(region string) []string {
 	return nil
 }
 
-// distributeFrom returns the portions of the distribute rule for a viewer, nil if there is
+// distributeFrom returns the destinations of the distribute rule for a viewer, nil if there is
 // no such rule.
-func (p *Policy) distributeFrom(l discovery.Locality) []portion {
+func (p *Policy) distributeFrom(l discovery.Locality) []destination {
 	for i := range p.distribute {
 		if p.distribute[i].from.Match(l) {
 			return p.distribute[i].to
 		}
 	}
 	return nil
-}
-
-// matchPortion returns the index of the first pattern that matches a locality, or noPortion.
-func matchPortion(to []portion, l discovery.Locality) int {
-	for i := range to {
-		if to[i].pattern.Match(l) {
-			return i
-		}
-	}
-	return noPortion
 }
 
 // matchGlob reports whether a label matches a valid pattern. '*' matches zero or more characters.

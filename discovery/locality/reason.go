@@ -69,40 +69,47 @@ func (r Reason) FailsChecks() bool {
 	return r == ReasonDown || r == ReasonDownSilent || r == ReasonPanic || r == ReasonLastResort
 }
 
-// inReason returns why a candidate is in. d.admitted is the best level among the candidates that no priority outranks
-// (admission.go), so a bad level means that there is no alternative. nearest says that no nearer tier gets traffic.
-func (d *decision) inReason(nearest bool) Reason {
+// outReason returns why a candidate is out, given its most serious problem.
+func outReason(c *Candidate, problem impairment) Reason {
 	switch {
-	case d.admitted == drained:
-		return ReasonSpare
-	case d.admitted == partlyUp || d.admitted == gatewayDown:
-		return ReasonPanic
-	case d.admitted == lastResort:
-		return ReasonLastResort
-	case d.distributed:
-		return ReasonDistribute
-	case nearest:
-		return ReasonChosen
-	}
-	return ReasonSpill
-}
-
-// outReason returns why a candidate is out.
-func (d *decision) outReason(i int) Reason {
-	place := &d.placements[i]
-	if place.admission == partlyUp && !d.candidates[i].Spare {
-		// A candidate that is up on secondary ports only, and not drained (Spare), is normally on standby. This one
-		// is out because another isthmus.dev/priority is active, so SRV records must not point to it.
+	case c.isIgnored():
+		return ReasonDrained
+	case c.lacksReadyEndpoint():
+		return ReasonNoReady
+	case !c.Reach.OK():
+		return cmp.Or(unreachableReasons[c.Reach], ReasonNoAddress)
+	case problem == downAndSilent:
+		return ReasonDownSilent
+	case problem == pathDown:
 		return ReasonDown
+	case c.isDrainedByOperator():
+		return ReasonDrained
+	case problem == mainPortDown:
+		return ReasonDown
+	case problem == checkPending:
+		return ReasonUnchecked
 	}
-	return cmp.Or(place.unusable, outReasons[place.admission])
+	return ReasonNone
 }
 
-// outReasons has why a usable candidate is out, by its admission level.
-var outReasons = [never + 1]Reason{
-	unchecked:   ReasonUnchecked,
-	drained:     ReasonDrained,
-	partlyUp:    ReasonDrained, // outReason has handled those that are not drained
-	gatewayDown: ReasonDown,
-	lastResort:  ReasonDownSilent,
+var unreachableReasons = map[Reach]Reason{
+	NoGateway:  ReasonNoGateway,
+	Unresolved: ReasonUnresolved,
+	NoHost:     ReasonNoHost,
+	Refused:    ReasonRefused,
+	NoTunnel:   ReasonNoTunnel,
+}
+
+// noAlternativeReason returns why a candidate gets answers despite a problem, or ReasonNone if the problem is minor.
+func noAlternativeReason(problem impairment) Reason {
+	switch problem {
+	case drainedByOperator:
+		return ReasonSpare
+	case mainPortDown, pathDown:
+		return ReasonPanic
+	case downAndSilent:
+		return ReasonLastResort
+	default:
+		return ReasonNone
+	}
 }

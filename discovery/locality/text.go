@@ -47,7 +47,7 @@ func (v Verdict) Standing() string {
 // tierDetail returns the Verdict.Detail of a candidate that its tier has placed, or "" if the tier says enough.
 func (d *decision) tierDetail(v *Verdict, place *placement) string {
 	switch {
-	case len(d.portions) > 0: // there is a distribute rule, and yet the tiers have decided
+	case len(d.destinations) > 0: // there is a distribute rule, and yet the tiers have decided
 		return "no pattern of the distribute rule has candidates"
 	case v.Reason == ReasonSpill:
 		return fmt.Sprintf("spillBelow: %d%%", d.spillBelow)

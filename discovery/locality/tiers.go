@@ -27,17 +27,20 @@ const (
 	Tiers = iota - 1
 )
 
-// MaxPriorities is greater than any Verdict.Priority. The longest order has two tiers for a distribute rule, one for
-// the local cluster, the latency bands, a full failover list, and two tiers for the rest.
-const MaxPriorities = 2 + 1 + Bands + MaxFailover + 2
+// A cluster that sends no heartbeats is demoted to the next tier. TierDistribute and TierOther have no suitable next
+// one, so each of them has a second tier for its demoted clusters.
+const regularAndDemoted = 2
+
+// MaxPriorities is greater than any Verdict.Priority. It is the length of the longest order: a distribute rule, the
+// local cluster, the latency bands, a full failover list, and the rest.
+const MaxPriorities = regularAndDemoted + 1 + Bands + MaxFailover + regularAndDemoted
 
 // tierOrder is the order of tiers for one viewer and policy. A tier's index is its rank, which becomes
 // Verdict.Priority. The order does not depend on the candidates, so it is stable when they change. The default is:
 //
 //	0 own, 1 zone, 2 region, 3 other
 //
-// Candidates that send no heartbeats go one tier lower, so the last tier and the distribute rule have a second
-// tier for them.
+// A distribute rule, which gives percentages to localities, puts the clusters that it matches before all of these.
 type tierOrder struct {
 	viewer    discovery.Viewer
 	byLatency bool
@@ -46,10 +49,10 @@ type tierOrder struct {
 	count     int // the number of kinds in use
 }
 
-func newTierOrder(v discovery.Viewer, p *Policy, distributed bool) tierOrder {
+func newTierOrder(v discovery.Viewer, p *Policy, hasDistributeRule bool) tierOrder {
 	o := tierOrder{viewer: v, byLatency: p.rules.Order == OrderLatency, failover: p.failoverFrom(v.Locality.Region)}
-	if distributed {
-		o.add(TierDistribute, 2)
+	if hasDistributeRule {
+		o.add(TierDistribute, regularAndDemoted)
 	}
 
 	o.add(TierOwn, 1)
@@ -64,7 +67,7 @@ func newTierOrder(v discovery.Viewer, p *Policy, distributed bool) tierOrder {
 	}
 
 	o.add(TierFailover, len(o.failover))
-	o.add(TierOther, 2)
+	o.add(TierOther, regularAndDemoted)
 	return o
 }
 

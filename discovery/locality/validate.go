@@ -131,12 +131,12 @@ func (v *validator) checkDistribute(path string, rules []Distribute) {
 			continue
 		}
 		if v.checkLength(rulePath+".to", len(d.To), MaxPortions) == len(d.To) {
-			v.checkPortions(rulePath+".to", d.To)
+			v.checkDestinations(rulePath+".to", d.To)
 		}
 	}
 }
 
-func (v *validator) checkPortions(path string, to map[string]uint32) {
+func (v *validator) checkDestinations(path string, to map[string]uint32) {
 	seen := map[string]string{}
 	var sum uint64
 	valid := true

@@ -2,6 +2,7 @@ package locality
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 )
 
@@ -34,74 +35,84 @@ type Verdict struct {
 	outranked bool // on standby because of its priority number
 }
 
-// setVerdicts makes the verdicts from the loads of the groups, and lists the candidates that are in.
-// A group is usually a tier (equally near clusters), and its load is its part of all answers, out of fullLoad.
-//
-// A candidate's admission level grades its fitness for traffic. d.admits accepts the candidates at the best level
-// present (d.admitted), unless the Candidate.Priority in use (d.activePriority) outranks theirs.
-func (p *Plan) setVerdicts(d *decision) {
-	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
-	for i := range p.Verdicts {
+// setVerdicts completes each candidate's verdict. split has the load (the part of all answers) of each group of
+// candidates. Without a distribute rule, a group is a tier: the clusters that are equally near.
+func (d *decision) setVerdicts(split answerSplit) {
+	firstLoaded := slices.IndexFunc(split.groups, func(g group) bool { return g.load > 0 })
+	for i := range d.verdicts {
+		v := &d.verdicts[i]
 		place := &d.placements[i]
-		isFitToServe := place.admission <= d.admitted // lower levels are better
-		if d.isOutranked(i) && isFitToServe {         // only its isthmus.dev/priority keeps it from serving
-			d.setOutranked(i)
+		if place.role == roleOut {
+			*v = Verdict{Tier: TierOut, Band: v.Band, Reason: outReason(&d.candidates[i], place.impairment)}
 			continue
 		}
 
-		// A gateway that is partly up stays on standby, so that SRV records can point to the ports that are up.
-		// That does not apply if an operator has drained the cluster (Spare).
-		c := &d.candidates[i]
-		servesSomePorts := place.admission == partlyUp && !c.Spare && c.Priority == d.activePriority
-		if !d.admits(i) && !servesSomePorts {
-			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: d.outReason(i)}
-			continue
-		}
+		// Every other candidate starts as a standby in its tier.
+		v.Tier = d.order.tiers()[place.rank]
+		v.Priority = place.rank
+		v.Weight = d.weight(i)
+		v.Reason = ReasonStandby
 
-		d.setVerdict(i, nearest)
-		if p.Verdicts[i].In {
-			p.chosen = append(p.chosen, i)
+		switch {
+		case place.role == roleOutranked:
+			d.setOutranked(v, d.candidates[i].Priority)
+		case place.role == roleSecondaryPorts: // the main port of its gateway is down
+			v.Reason = ReasonPartly
+		case split.basis == byDistributeRule:
+			d.setDistributed(v, place, split)
+		default:
+			reason := ReasonSpill
+			if place.rank == firstLoaded {
+				reason = ReasonChosen
+			}
+			v.takeShare(split.groups[place.rank], reason, place.impairment)
+			v.Detail = d.tierDetail(v, place)
 		}
 	}
-
-	// By name, because a plan must not depend on the order of the candidates.
-	slices.SortFunc(p.chosen, func(a, b int) int {
-		return cmp.Or(cmp.Compare(d.placements[a].group, d.placements[b].group),
-			cmp.Compare(d.candidates[a].Cluster, d.candidates[b].Cluster))
-	})
 }
 
-// setVerdict fills in the verdict of a candidate that is in or on standby. nearest is the first group with a load.
-func (d *decision) setVerdict(i, nearest int) {
-	place := &d.placements[i]
-	v := &d.verdicts[i]
-	v.Priority = place.rank
-	v.Weight = d.weight(i)
-	v.Reason = ReasonStandby
-
-	var g group
-	if place.group != noGroup {
-		g = d.groups[place.group]
-	}
-	if g.load > 0 && d.admits(i) {
-		v.In = true
-		v.Reason = d.inReason(place.group == nearest)
-		v.Share = float64(g.load) / fullLoad * (float64(v.Weight) / float64(g.weight))
+// takeShare gives a candidate its part of its group's load, by weight. If the group has no load, the candidate stays on
+// standby. If the candidate serves despite a serious problem, the verdict says that instead of the given reason.
+func (v *Verdict) takeShare(g group, reason Reason, problem impairment) {
+	if g.load == 0 {
+		return
 	}
 
-	switch {
-	case !d.admits(i): // the only ineligible candidates that get here are partly up
-		v.Reason = ReasonPartly
-	case !d.distributed:
-		v.Detail = d.tierDetail(v, place)
-	case place.portion == noPortion: // no pattern of the distribute rule matches it
+	v.In = true
+	v.Reason = cmp.Or(noAlternativeReason(problem), reason)
+	v.Share = float64(g.load) / hundredPercent * (float64(v.Weight) / float64(g.weight))
+}
+
+// setDistributed completes the verdict of an eligible candidate under a distribute rule.
+func (d *decision) setDistributed(v *Verdict, place *placement, split answerSplit) {
+	if place.destination == noDestination {
 		v.Reason = ReasonUnmatched
-	default:
-		// Each portion (a pattern of the distribute rule, with its percentage) has two adjacent groups. So the
-		// remainder is 0 for regular clusters, and 1 for those demoted for missing heartbeats: the first two tiers.
-		v.Priority = place.group % groupsPerPortion
-		v.Weight = d.portionWeight(place, v.Weight)
-		v.Detail = d.portions[place.portion].text
+		return
 	}
-	v.Tier = d.order.tiers()[v.Priority]
+
+	v.takeShare(split.groups[split.groupIndex(place)], ReasonDistribute, place.impairment)
+	v.Detail = d.destinations[place.destination].text
+
+	// All clusters that the rule matches are in the first tier, so their weights must reflect the rule's percentages.
+	v.Tier = TierDistribute
+	v.Weight = split.basisPoints(place, v.Weight)
+	v.Priority = 0
+	if place.isDemoted { // it sends no heartbeats
+		v.Priority = 1
+	}
+}
+
+// setOutranked completes the verdict of a candidate that is on standby because its isthmus.dev/priority annotation is
+// higher than that of the eligible clusters. Such candidates come after all tiers, in the order of their annotations.
+func (d *decision) setOutranked(v *Verdict, annotation uint32) {
+	var ahead []uint32 // the distinct annotations of the standbys that come before this one
+	for _, c := range d.candidates {
+		if c.Priority > d.eligible.priority && c.Priority < annotation && !slices.Contains(ahead, c.Priority) {
+			ahead = append(ahead, c.Priority)
+		}
+	}
+
+	v.Priority = min(len(d.order.tiers())+len(ahead), MaxPriorities-1)
+	v.outranked = true
+	v.Detail = fmt.Sprintf("isthmus.dev/priority: %d", annotation)
 }
