@@ -14,7 +14,7 @@ import (
 
 // adapter presents the Transport to memberlist, and validates all input first (gate.go).
 type adapter struct {
-	*Pool
+	pool       *Pool
 	packetsCtx context.Context // ends after we have left the pool
 	streamsCtx context.Context // ends earlier, so that a stuck push/pull does not delay leaving
 	own        *ownAddrs
@@ -37,15 +37,15 @@ func (a *adapter) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 // WriteToAddress sends a packet to the member's address in the roster, so that a requester cannot redirect replies.
 // Errors are only counted: memberlist would not suspect a member if it knew that the probe was never sent.
 func (a *adapter) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	addr, ok := a.roster.addr(to.Name)
+	addr, ok := a.pool.roster.addr(to.Name)
 	if !ok {
-		a.metrics.dropped.WithLabelValues(dropUnknownPeer).Inc()
+		a.pool.metrics.dropped.WithLabelValues(dropUnknownPeer).Inc()
 		return time.Now(), nil
 	}
 
-	at, err := a.cfg.Transport.WritePacket(b, Peer{Name: to.Name, Addr: addr.String()})
+	at, err := a.pool.cfg.Transport.WritePacket(b, Peer{Name: to.Name, Addr: addr.String()})
 	if err != nil {
-		a.metrics.dropped.WithLabelValues(dropTransport).Inc()
+		a.pool.metrics.dropped.WithLabelValues(dropTransport).Inc()
 		return time.Now(), nil
 	}
 	return at, nil
@@ -61,9 +61,9 @@ func (a *adapter) DialAddressTimeout(to memberlist.Address, timeout time.Duratio
 	ctx, cancel := context.WithTimeout(a.streamsCtx, timeout)
 	defer cancel()
 
-	conn, err := a.cfg.Transport.Dial(ctx, Peer{Name: to.Name, Addr: to.Addr})
+	conn, err := a.pool.cfg.Transport.Dial(ctx, Peer{Name: to.Name, Addr: to.Addr})
 	if err != nil {
-		a.recordDialError(path.Join(to.Name, to.Addr), err)
+		a.pool.pendingJoins.recordDialError(path.Join(to.Name, to.Addr), err)
 		return nil, err
 	}
 	return a.newStream(conn, outbound), nil
@@ -89,13 +89,13 @@ func (a *adapter) receivePackets() {
 		select {
 		case <-a.packetsCtx.Done():
 			return
-		case pkt := <-a.cfg.Transport.Packets():
-			if a.roster.markSeen(pkt.Sender) {
-				wake.Notify(a.membersChanged)
+		case pkt := <-a.pool.cfg.Transport.Packets():
+			if a.pool.roster.markSeen(pkt.Sender) {
+				wake.Notify(a.pool.membersChanged)
 			}
 
 			if len(pkt.Buf) > 0 && pkt.Buf[0] == typeUser {
-				a.queueMessage(pkt)
+				a.pool.queueMessage(pkt)
 			} else {
 				a.filterPacket(pkt)
 			}
@@ -108,14 +108,14 @@ func (a *adapter) receivePackets() {
 func (a *adapter) filterPacket(pkt Packet) {
 	msgs, err := splitPacket(pkt.Buf)
 	if err != nil {
-		a.metrics.refused.WithLabelValues(err.Error()).Inc()
+		a.pool.metrics.refused.WithLabelValues(err.Error()).Inc()
 		return
 	}
 
 	for _, msg := range msgs {
 		msgType := msg[0]
 		if !a.limits[msgType].Allow(ClusterOf(pkt.Sender)) {
-			a.metrics.dropped.WithLabelValues(dropRate).Inc()
+			a.pool.metrics.dropped.WithLabelValues(dropRate).Inc()
 			continue
 		}
 
@@ -133,7 +133,7 @@ func (a *adapter) receiveStreams() {
 		select {
 		case <-a.packetsCtx.Done():
 			return
-		case conn := <-a.cfg.Transport.Streams():
+		case conn := <-a.pool.cfg.Transport.Streams():
 			s := a.newStream(conn, inbound)
 			select {
 			case <-a.packetsCtx.Done():

@@ -124,16 +124,16 @@ func TestAddressesEndWithTheirMember(t *testing.T) {
 		for i := range 10 * maxPerCluster {
 			name := fmt.Sprintf("w%d.east", i)
 			r.join(name, someAddr)
-			r.setOthers(name, onGossipPort("10.0.0.2"))
+			r.setAlternates(name, onGossipPort("10.0.0.2"))
 			r.leave(name)
 			require.False(t, r.addresses(name).Gone)
 			time.Sleep(deadRetention)
 			require.True(t, r.addresses(name).Gone)
 		}
-		require.Len(t, r.others, maxPerCluster)
+		require.Len(t, r.alternates, maxPerCluster)
 
 		time.Sleep(lostRetention)
 		r.sampleLost(1)
-		require.Empty(t, r.others)
+		require.Empty(t, r.alternates)
 	})
 }

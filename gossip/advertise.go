@@ -12,15 +12,11 @@ import (
 )
 
 // A member must tell its peers where to reach it, usually at a load balancer that may appear late or be replaced.
-// Pool.Run gets that address from resolveAdvertise, and joins again when followAddresses finds it obsolete. The other
-// addresses of the same host name, the further addresses, can change without that (address.go).
+// This file finds that address at startup, and then watches it for changes.
 
 const (
-	// The advertised name is resolved every addressCheckInterval, and an address counts as removed after
-	// addressMissThreshold misses in a row. DNS returns only a varying subset of a large cloud load balancer's
-	// addresses.
+	// addressCheckInterval is how often the advertised host name is resolved.
 	addressCheckInterval = 30 * time.Second
-	addressMissThreshold = 10
 
 	// resolveTimeout is how long a member waits for the lookup of its own address before it uses a fallback. A later
 	// attempt gets the result of a slower lookup.
@@ -64,8 +60,9 @@ func (p *Pool) lookupAdvertise(ctx context.Context) (address string, addrs []net
 	return address, addrs, err
 }
 
-// fallbackAddress returns the last public address, or else the seed address that points to this member. The latter
-// suffices within the local cluster. Remote watchers reply over connections that we open.
+// fallbackAddress returns an address to advertise while the host name does not resolve. It prefers the last public
+// address. Otherwise it looks for this member's address among the seeds, at which the watchers of the local cluster can
+// reach it. Remote watchers can still reply over the connections that this member opens.
 func (p *Pool) fallbackAddress(ctx context.Context) (own netip.AddrPort, ok bool) {
 	if last := p.cfg.Memory.publicAddr; last.IsValid() {
 		return last, true
@@ -101,14 +98,16 @@ func (p *Pool) findSelfAmongSeeds(ctx context.Context) (own netip.AddrPort, ok b
 	return own, ok
 }
 
-// followAddresses announces changes of this member's further addresses. It returns when ctx ends, or when the
-// advertised address is obsolete, for example because the load balancer was replaced: watchers of older versions dial
-// no other.
+// followAddresses resolves the host name periodically, and announces changes of its alternate addresses, which are all
+// but the advertised one.
+//
+// It returns when ctx ends, or when the name no longer has the advertised address. The caller must then rejoin with a
+// new one, because watchers of older versions do not dial alternates.
 func (p *Pool) followAddresses(ctx context.Context, own *ownAddrs) {
 	for {
 		wait := addressCheckInterval
 		if !own.isPublic {
-			wait = rejoinInterval
+			wait = rejoinInterval // shorter, to replace the fallback address soon
 		}
 		if !backoff.Sleep(ctx, jitter(wait)) {
 			return
@@ -124,7 +123,8 @@ func (p *Pool) followAddresses(ctx context.Context, own *ownAddrs) {
 			return
 		}
 		if changed {
-			_ = p.list.UpdateNode(time.Millisecond) // only the wait times out: the update stays queued
+			// Queue the announcement without waiting for it. memberlist sends it even after this call has timed out.
+			_ = p.list.UpdateNode(time.Millisecond)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxMeta bounds a member's metadata, which has its further addresses. Do not raise it: all released versions
+	// maxMeta bounds a member's metadata, which has its alternate addresses. Do not raise it: all released versions
 	// refuse a member that has more.
 	maxMeta = 64
 
@@ -28,16 +28,16 @@ const (
 // delegate applies memberlist's events to the roster, our own member list, and vetoes invalid members. memberlist
 // usually calls it with its lock held, so it must not call memberlist.
 type delegate struct {
-	*Pool
+	pool       *Pool
 	packetsCtx context.Context // ends after we have left the pool
 }
 
 // NotifyJoin notes a new member.
 func (d *delegate) NotifyJoin(n *memberlist.Node) {
-	d.cfg.Logger.Info("member joined", "member", n.Name, "addr", nodeAddr(n).String())
-	d.roster.join(n.Name, nodeAddr(n))
+	d.pool.cfg.Logger.Info("member joined", "member", n.Name, "addr", nodeAddr(n).String())
+	d.pool.roster.join(n.Name, nodeAddr(n))
 	d.NotifyUpdate(n)
-	wake.Notify(d.membersChanged)
+	wake.Notify(d.pool.membersChanged)
 }
 
 // NotifyLeave notes that a member died or left.
@@ -46,21 +46,21 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 		return // memberlist keeps reporting deaths after its shutdown
 	}
 
-	d.cfg.Logger.Info("member died or left", "member", n.Name)
-	d.roster.leave(n.Name)
-	wake.Notify(d.membersChanged)
+	d.pool.cfg.Logger.Info("member died or left", "member", n.Name)
+	d.pool.roster.leave(n.Name)
+	wake.Notify(d.pool.membersChanged)
 }
 
 // NotifyUpdate notes the addresses that a member has beside its advertised one.
 func (d *delegate) NotifyUpdate(n *memberlist.Node) {
-	d.roster.setOthers(n.Name, decodeMeta(nodeAddr(n), n.Meta))
+	d.pool.roster.setAlternates(n.Name, decodeMeta(nodeAddr(n), n.Meta))
 }
 
 // NotifyAlive refuses invalid members. Connections are authenticated, but the member lists that they carry are not.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	err := d.checkMember(n)
 	if err != nil {
-		d.metrics.refused.WithLabelValues("member").Inc()
+		d.pool.metrics.refused.WithLabelValues("member").Inc()
 	}
 	return err
 }
@@ -70,7 +70,7 @@ func (d *delegate) checkMember(n *memberlist.Node) error {
 	if _, _, err := SplitName(n.Name); err != nil {
 		return err
 	}
-	if d.cfg.LocalOnly && ClusterOf(n.Name) != ClusterOf(d.cfg.Name) {
+	if d.pool.cfg.LocalOnly && ClusterOf(n.Name) != ClusterOf(d.pool.cfg.Name) {
 		return errors.New("member of a remote cluster")
 	}
 	if len(n.Meta) > maxMeta {
@@ -89,7 +89,7 @@ func (d *delegate) checkMember(n *memberlist.Node) error {
 		return fmt.Errorf("delegate version %d (%d to %d), want %d", n.DCur, n.DMin, n.DMax, delegateProtocol)
 	}
 
-	if !d.roster.admit(n.Name) {
+	if !d.pool.roster.admit(n.Name) {
 		return errors.New("member limit of the pool or of this cluster reached")
 	}
 	return nil
@@ -108,7 +108,7 @@ func validMemberAddr(a netip.AddrPort) bool {
 	return ip.IsValid() && !ip.Is4In6() && ip.Zone() == "" && !ip.IsUnspecified() && !ip.IsMulticast() && a.Port() != 0
 }
 
-// metadata is a memberlist.Delegate that only supplies this member's further addresses (address.go). The Handler's
+// metadata is a memberlist.Delegate that only supplies this member's alternate addresses (address.go). The Handler's
 // messages bypass memberlist, which would send each a dozen times, and up to 200 ms later.
 type metadata struct{ own *ownAddrs }
 

@@ -1,16 +1,13 @@
 package gossip
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
@@ -26,12 +23,9 @@ const (
 	// rejoinInterval is how often seeds and lost members are tried.
 	rejoinInterval = 15 * time.Second
 
-	// balancedRejoinInterval applies after a join through an address that no member advertises, such as a load
+	// loadBalancerRejoinInterval applies after a join through an address that no member advertises, such as a load
 	// balancer's. Joining again would find the same members, unless a cluster has lost all of its watchers.
-	balancedRejoinInterval = 8 * rejoinInterval
-
-	// replacedWithin is how long replacements for a cluster's lost watchers are expected.
-	replacedWithin = 5 * time.Minute
+	loadBalancerRejoinInterval = 8 * rejoinInterval
 
 	// firstRetry is the initial backoff while no remote cluster is known. It is short because clusters often start
 	// together.
@@ -77,14 +71,18 @@ func (p *Pool) retryLoop(ctx context.Context, try func(context.Context) time.Dur
 		} else {
 			isolatedRounds = 0
 		}
+		p.sleepUnlessClusterLost(ctx, wait)
+	}
+}
 
-		// Sleep in steps, so that the loss of a cluster cuts a long wait short.
-		for ctx.Err() == nil && wait > 0 {
-			backoff.Sleep(ctx, jitter(min(wait, rejoinInterval)))
-			wait -= rejoinInterval
-			if p.roster.recentlyLostCluster() {
-				break
-			}
+// sleepUnlessClusterLost sleeps in steps of rejoinInterval. It returns early if a cluster has lost all of its watchers,
+// because their replacements may not know our address.
+func (p *Pool) sleepUnlessClusterLost(ctx context.Context, wait time.Duration) {
+	for ctx.Err() == nil && wait > 0 {
+		backoff.Sleep(ctx, jitter(min(wait, rejoinInterval)))
+		wait -= rejoinInterval
+		if p.roster.recentlyLostCluster() {
+			return
 		}
 	}
 }
@@ -123,17 +121,14 @@ func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
 		return 0
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.addrs = addrs
-	s.lastError = err
+	s.setResult(addrs, err)
 	if err != nil {
 		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", err.Error())
 	}
 
 	joinedThroughBalancer := len(targets) > 0 && len(failed) == 0
 	if joinedThroughBalancer {
-		return balancedRejoinInterval
+		return loadBalancerRejoinInterval
 	}
 	return rejoinInterval
 }
@@ -153,78 +148,12 @@ func (p *Pool) tryLost(context.Context) time.Duration {
 	return rejoinInterval
 }
 
-// joinAll joins through all targets at once, because one that hangs takes 10 s. It
-// returns the errors, which begin with the target.
-func (p *Pool) joinAll(targets []string) (failed []error) {
-	results := make(chan error, len(targets))
-	for _, target := range targets {
-		go func() { results <- p.join(target) }()
-	}
-
-	for range targets {
-		if err := <-results; err != nil {
-			failed = append(failed, err)
-		}
-	}
-	return failed
-}
-
-// joinAttempt is a join in progress. It receives the error of its dial, because memberlist keeps only an error's text.
-type joinAttempt struct {
-	target    string
-	dialError atomic.Pointer[error]
-}
-
-// join joins through a target. Reaching this member itself is not an error.
-func (p *Pool) join(target string) error {
-	attempt := &joinAttempt{target: target}
-	p.joining.Store(attempt, nil)
-	defer p.joining.Delete(attempt)
-
-	_, err := p.list.Join([]string{target})
-	if err == nil {
-		p.metrics.joins.WithLabelValues("ok").Inc()
-		p.log.Info("gossip pool joined", "through", target, "members", len(p.Members()))
-		return nil
-	}
-
-	if dialError := attempt.dialError.Load(); dialError != nil {
-		err = *dialError
-	}
-	if errors.Is(err, ErrSelf) {
-		return nil
-	}
-	p.metrics.joins.WithLabelValues("error").Inc()
-	return describeJoinError(target, err)
-}
-
-// recordDialError passes the error of a dial to the joins that are waiting for it.
-func (p *Pool) recordDialError(target string, err error) {
-	for key := range p.joining.Range {
-		if attempt := key.(*joinAttempt); attempt.target == target {
-			attempt.dialError.Store(&err)
-		}
-	}
-}
-
-// describeJoinError returns an error that names the target only once. memberlist, the transport and package net each
-// add the address. The first two also wrap one error.
-func describeJoinError(target string, err error) error {
-	text := cmp.Or(errors.Unwrap(err), err).Error()
-	text = strings.TrimPrefix(text, "failed to join "+target+": ")
-	text = strings.TrimPrefix(text, "dial tcp "+target+": ")
-	return fmt.Errorf("%s: %w", target, finding.Finding{Code: finding.CodeOf(err), Text: text, Cause: err})
-}
-
-// Findings returns the seeds through which no member was reached, sorted. One reachable address per seed
-// suffices. The subject has the seed, and the cluster that [Pool.LostAt] returns for it.
+// Findings returns a problem for `isthmus status` for each seed that is unreachable at all of its addresses, sorted by
+// seed. If a lost member had one of these addresses, the finding also names that member's cluster.
 func (p *Pool) Findings() (all []finding.Finding) {
 	live := p.roster.liveAddrs()
 	for _, s := range *p.seeds.Load() {
-		s.mu.Lock()
-		addrs, err := s.addrs, s.lastError
-		s.mu.Unlock()
-
+		addrs, err := s.lastResult()
 		hasLiveMember := slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return live[a] })
 		if err != nil && !hasLiveMember {
 			f := finding.New(finding.SeedUnreachable, "seed %s is unreachable (%w)", s.hostport, err)
@@ -244,9 +173,7 @@ func (p *Pool) Unreached() map[string]string { return finding.Causes(p.Findings(
 func (p *Pool) LostAt(hostport string) string {
 	for _, s := range *p.seeds.Load() {
 		if s.hostport == hostport {
-			s.mu.Lock()
-			addrs := s.addrs
-			s.mu.Unlock()
+			addrs, _ := s.lastResult()
 			return p.roster.lostAt(addrs)
 		}
 	}

@@ -4,14 +4,29 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 )
 
-// memberlist soon forgets a dead member. The roster keeps it as a lost member for lostRetention, so that the pool can
-// rejoin through it after a partition or a restart (join.go).
+// memberlist soon forgets a dead member. The roster, our own member list, moves it from roster.live to roster.lost
+// instead, so that the pool can rejoin through it after a partition or a restart.
 //
-// A member is active if it has sent us a packet within activeWindow, whatever memberlist says about it.
+// A report of a death may be false. So a lost member is revived, and counts as alive, while it sends us packets.
+
+const (
+	// lostRetention is how long a lost member is tried again, in case its cluster was cut
+	// off for a day.
+	lostRetention = 24 * time.Hour
+
+	// replacedWithin is how long replacements for a cluster's lost watchers are expected.
+	replacedWithin = 5 * time.Minute
+
+	// sendingWindow is how long a member counts as sending after its last packet. Connected watchers send at least one
+	// packet a minute.
+	sendingWindow = time.Minute
+
+	// leaveGrace is how long packets may still arrive after a member has left, which takes 2 s.
+	leaveGrace = 3 * time.Second
+)
 
 // lostMember is a member that memberlist has declared dead.
 type lostMember struct {
@@ -20,53 +35,12 @@ type lostMember struct {
 	revived bool // it still sends us packets, and so counts as alive
 }
 
-// markAllLost marks all other members as lost, because a new memberlist knows none of them.
-func (r *roster) markAllLost() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for name, addr := range r.live {
-		delete(r.live, name)
-		if name != r.self {
-			r.addLostLocked(name, lostMember{addr: addr, since: time.Now()})
-		}
-	}
-}
-
-// restore adds the members of an earlier process as lost ones.
-func (r *roster) restore(peers []knownPeer) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, p := range peers {
-		if p.name != r.self && p.lost < lostRetention {
-			r.addLostLocked(p.name, lostMember{addr: p.addr, since: time.Now().Add(-p.lost)})
-		}
-	}
-}
-
-// addLostLocked adds a lost member, and evicts the oldest one if its cluster or the pool is over the limit. Active
-// members are never evicted, so an attacker cannot displace them with fake ones.
+// addLostLocked adds a lost member, and forgets the oldest one if there are too many.
 func (r *roster) addLostLocked(name string, m lostMember) {
 	r.lost[name] = m
 	r.markChangedLocked()
 
-	// The candidates are the lost members of the same cluster, or of all clusters if the pool is over its limit.
-	clusterSuffix := "." + ClusterOf(name)
-	isPoolOverLimit := len(r.lost) > MaxMembers
-	candidates := 0
-	oldest := ""
-	for otherName, other := range r.lost {
-		isInScope := isPoolOverLimit || strings.HasSuffix(otherName, clusterSuffix)
-		if r.isActiveLocked(otherName) || !isInScope {
-			continue
-		}
-
-		candidates++
-		if candidates == 1 || other.since.Before(r.lost[oldest].since) {
-			oldest = otherName
-		}
-	}
-
-	if candidates > maxPerCluster {
+	if oldest, isOverLimit := r.findEvictableLocked(ClusterOf(name)); isOverLimit {
 		r.forgetLocked(oldest)
 	}
 }
@@ -74,37 +48,54 @@ func (r *roster) addLostLocked(name string, m lostMember) {
 // forgetLocked removes a lost member.
 func (r *roster) forgetLocked(name string) {
 	delete(r.lost, name)
-	delete(r.others, name) // its addresses beside the advertised one
+	delete(r.alternates, name) // its addresses beside the advertised one
 	r.markChangedLocked()
 }
 
-// sampleLost returns up to n random lost members to retry, from as many clusters as possible, and removes expired ones.
-// It skips members whose address belongs to a live one: behind a load balancer, that is usually their replacement.
+// markSeen records a packet from a member. It returns true if that revives a member that was declared dead.
+func (r *roster) markSeen(name string) (revived bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.lastSeen[name] = time.Now()
+	m, ok := r.lost[name]
+	if !ok || m.revived || time.Since(m.since) < leaveGrace {
+		return false
+	}
+
+	m.revived = true
+	r.lost[name] = m
+	r.markChangedLocked()
+	return true
+}
+
+func (r *roster) isSendingLocked(name string) bool {
+	at, ok := r.lastSeen[name]
+	return ok && time.Since(at) < sendingWindow
+}
+
+// sampleLost returns up to n random lost members to retry, from as many clusters as possible. The pool calls it
+// periodically, so it also removes what has expired.
 func (r *roster) sampleLost(n int) []Peer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.lastSeen, func(name string, _ time.Time) bool { return !r.isActiveLocked(name) })
+	r.expireLocked()
 
 	// The order of the map supplies the randomness.
 	var onePerCluster, rest []Peer
 	isSampled := map[string]bool{}
 	liveAddrs := r.liveAddrsLocked()
 	for name, m := range r.lost {
-		if m.revived && !r.isActiveLocked(name) { // it stopped sending
-			m.revived = false
-			r.lost[name] = m
-			r.markChangedLocked()
+		// Behind a load balancer, a live member at the same address is usually the lost one's replacement.
+		isReplaced := !m.revived && liveAddrs[m.addr]
+		if isReplaced {
+			continue
 		}
 
 		peer := Peer{Name: name, Addr: m.addr.String()}
-		cluster := ClusterOf(name)
-		switch {
-		case !m.revived && time.Since(m.since) > lostRetention:
-			r.forgetLocked(name)
-		case !m.revived && liveAddrs[m.addr]: // probably replaced
-		case isSampled[cluster]:
+		if cluster := ClusterOf(name); isSampled[cluster] {
 			rest = append(rest, peer)
-		default:
+		} else {
 			isSampled[cluster] = true
 			onePerCluster = append(onePerCluster, peer)
 		}
@@ -114,8 +105,23 @@ func (r *roster) sampleLost(n int) []Peer {
 	return sample[:min(n, len(sample))]
 }
 
-// recentlyLostCluster reports whether a cluster has recently lost all of its members. Their replacements may not know
-// our address.
+// expireLocked ends the revival of members that have stopped sending, and forgets those that were lost too long ago.
+func (r *roster) expireLocked() {
+	maps.DeleteFunc(r.lastSeen, func(name string, _ time.Time) bool { return !r.isSendingLocked(name) })
+
+	for name, m := range r.lost {
+		if m.revived && !r.isSendingLocked(name) {
+			m.revived = false
+			r.lost[name] = m
+			r.markChangedLocked()
+		}
+		if !m.revived && time.Since(m.since) > lostRetention {
+			r.forgetLocked(name)
+		}
+	}
+}
+
+// recentlyLostCluster reports whether a cluster has recently lost all of its members.
 func (r *roster) recentlyLostCluster() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -139,7 +145,7 @@ func (r *roster) lostAt(addrs []netip.AddrPort) string {
 	defer r.mu.Unlock()
 	isListed := func(addr netip.AddrPort) bool { return slices.Contains(addrs, addr) }
 	for name, m := range r.lost {
-		if isListed(m.addr) || slices.ContainsFunc(r.others[name], isListed) {
+		if isListed(m.addr) || slices.ContainsFunc(r.alternates[name], isListed) {
 			return ClusterOf(name)
 		}
 	}

@@ -44,9 +44,9 @@ type Memory struct {
 
 // knownPeer is a member as it is saved in the file.
 type knownPeer struct {
-	name string
-	addr netip.AddrPort
-	lost time.Duration // for how long it has been lost; 0 if it is alive
+	name    string
+	addr    netip.AddrPort
+	lostFor time.Duration // the time since it died or left; 0 if it is alive
 }
 
 // OpenMemory loads the members that a previous process saved in dir. It skips invalid lines.
@@ -83,7 +83,7 @@ func parsePeer(line string) (peer knownPeer, ok bool) {
 	}
 
 	peer.addr, _ = netip.ParseAddrPort(addr) // validMemberAddr refuses the zero value
-	peer.lost = time.Duration(seconds) * time.Second
+	peer.lostFor = time.Duration(seconds) * time.Second
 	return peer, validMemberAddr(peer.addr)
 }
 
@@ -113,7 +113,7 @@ func (m *Memory) persist(ctx context.Context, r *roster) {
 // write replaces the file with the most recently seen members. The directory may be read-only.
 func (m *Memory) write(peers []knownPeer) {
 	slices.SortFunc(peers, func(a, b knownPeer) int {
-		return cmp.Or(cmp.Compare(a.lost, b.lost), cmp.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(a.lostFor, b.lostFor), cmp.Compare(a.name, b.name))
 	})
 
 	var text []byte
@@ -121,7 +121,7 @@ func (m *Memory) write(peers []knownPeer) {
 		text = fmt.Appendf(text, "%s %s 0\n", memoryOwnName, m.publicAddr)
 	}
 	for _, p := range peers[:min(len(peers), MaxMembers)] {
-		text = fmt.Appendf(text, "%s %s %d\n", p.name, p.addr, int64(p.lost/time.Second))
+		text = fmt.Appendf(text, "%s %s %d\n", p.name, p.addr, int64(p.lostFor/time.Second))
 	}
 
 	if err := atomicfile.Write(m.path, text, 0o644); err != nil {

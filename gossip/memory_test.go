@@ -114,7 +114,7 @@ func TestRememberedPeersExpire(t *testing.T) {
 	bubble(t, func(t *testing.T, net *network) {
 		dir := t.TempDir()
 		OpenMemory(dir, quiet).write([]knownPeer{
-			{name: "w0.old", addr: someAddr, lost: lostRetention - time.Hour},
+			{name: "w0.old", addr: someAddr, lostFor: lostRetention - time.Hour},
 			{name: "w0.young", addr: someAddr},
 			{name: "w0.west", addr: someAddr},
 		})
@@ -124,7 +124,7 @@ func TestRememberedPeersExpire(t *testing.T) {
 		got := OpenMemory(dir, quiet).peers
 		require.Len(t, got, 1)
 		require.Equal(t, "w0.young", got[0].name)
-		require.InDelta(t, 2*time.Hour, got[0].lost, float64(time.Minute))
+		require.InDelta(t, 2*time.Hour, got[0].lostFor, float64(time.Minute))
 	})
 }
 
@@ -155,7 +155,8 @@ func TestFullMemoryFits(t *testing.T) {
 	var peers []knownPeer
 	for i := range MaxMembers + 100 {
 		name := fmt.Sprintf("%s%05d.%s", strings.Repeat("a", 58), i, strings.Repeat("b", 63))
-		peers = append(peers, knownPeer{name: name, addr: netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"), lost: lostRetention - 1})
+		addr := netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535")
+		peers = append(peers, knownPeer{name: name, addr: addr, lostFor: lostRetention - 1})
 	}
 	dir := t.TempDir()
 	OpenMemory(dir, quiet).write(peers)

@@ -98,7 +98,7 @@ type Pool struct {
 
 	seeds        atomic.Pointer[[]*seed]
 	seedsChanged chan struct{} // wakes keepJoined
-	joining      sync.Map      // the set of joins in progress, with keys of type *joinAttempt
+	pendingJoins pendingJoins
 
 	hasRun atomic.Bool
 	list   *memberlist.Memberlist // set by Run
@@ -179,7 +179,7 @@ func (p *Pool) runWithAddress(ctx context.Context, own *ownAddrs) error {
 	defer stopPackets()
 
 	a := &adapter{
-		Pool:       p,
+		pool:       p,
 		packetsCtx: packetsCtx,
 		streamsCtx: ctx,
 		own:        own,
@@ -224,7 +224,7 @@ func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 	c.Name = p.cfg.Name
 	c.Logger = slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug) // any peer can cause log lines
 
-	d := &delegate{Pool: p, packetsCtx: a.packetsCtx}
+	d := &delegate{pool: p, packetsCtx: a.packetsCtx}
 	c.Events = d
 	c.Alive = d
 	c.Delegate = metadata{a.own}

@@ -116,7 +116,7 @@ func TestRosterKeepsActiveMembers(t *testing.T) {
 		require.False(t, r.markSeen("w0.c"), "it is back already")
 		require.Len(t, r.members(), 1)
 		require.Equal(t, "w0.c", r.sampleLost(1)[0].Name, "it is joined again")
-		time.Sleep(activeWindow)
+		time.Sleep(sendingWindow)
 		r.sampleLost(1)
 		require.Empty(t, r.members(), "it fell silent")
 	})

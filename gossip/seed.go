@@ -25,6 +25,21 @@ type seed struct {
 	lastError error            // why the last join failed
 }
 
+// setResult records the outcome of an attempt to join through the seed.
+func (s *seed) setResult(addrs []netip.AddrPort, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.addrs = addrs
+	s.lastError = err
+}
+
+// lastResult returns the seed's addresses at the last attempt, and the error if that attempt failed.
+func (s *seed) lastResult() ([]netip.AddrPort, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.addrs, s.lastError
+}
+
 func newSeeds(hostports []string) ([]*seed, error) {
 	var seeds []*seed
 	for _, s := range hostports {

@@ -39,7 +39,7 @@ func (a *adapter) newStream(c net.Conn, dir direction) *stream {
 	return &stream{
 		Conn:         c,
 		direction:    dir,
-		countRefusal: func(reason string) { a.metrics.refused.WithLabelValues(reason).Inc() },
+		countRefusal: func(reason string) { a.pool.metrics.refused.WithLabelValues(reason).Inc() },
 		stopCloser:   context.AfterFunc(a.streamsCtx, func() { _ = c.Close() }),
 	}
 }
