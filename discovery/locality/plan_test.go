@@ -222,3 +222,15 @@ func BenchmarkDecide(b *testing.B) {
 		}
 	}
 }
+
+// TestNoTunnelCausesNoSpill: a cluster that clients cannot reach for lack of a tunnel does not make its tier unhealthy.
+func TestNoTunnelCausesNoSpill(t *testing.T) {
+	candidates := readAll(t, `
+		tunnelled us-west1 9/9
+		near      us-west1 1/1
+		far       us-east1 1/1`)
+	candidates[0].Reach = locality.NoTunnel
+
+	got := shares(locality.Decide(viewer, locality.Policy{}, candidates))
+	require.Equal(t, []float64{0, 1, 0}, got)
+}

@@ -87,7 +87,8 @@ func (d *decision) countsTowardsHealth(c *Candidate, place *placement) bool {
 func (c *Candidate) reachableEndpoints() uint64 {
 	ready, total := c.endpoints()
 	lacksAddress := c.Reach == NoAddress && ready > 0
-	if c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || lacksAddress {
+	lacksPath := c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoTunnel
+	if lacksPath || lacksAddress {
 		return 0
 	}
 	return total
