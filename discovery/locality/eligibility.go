@@ -72,7 +72,9 @@ func findActivePriority(candidates []Candidate, placements []placement) uint32 {
 // roleOf returns the role of a candidate with the given impairment.
 func (e eligibility) roleOf(c *Candidate, problem impairment) role {
 	switch {
-	case c.Priority <= e.priority && problem == e.impairment && problem != unusable:
+	case problem == unusable:
+		return roleOut
+	case c.Priority <= e.priority && problem == e.impairment:
 		return roleEligible
 	case c.Priority > e.priority && problem <= e.impairment:
 		return roleOutranked

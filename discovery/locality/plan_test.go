@@ -234,3 +234,12 @@ func TestNoTunnelCausesNoSpill(t *testing.T) {
 	got := shares(locality.Decide(viewer, locality.Policy{}, candidates))
 	require.Equal(t, []float64{0, 1, 0}, got)
 }
+
+func TestUnusableClusterIsNoStandby(t *testing.T) {
+	candidates := readAll(t, `
+		primary us-west1 0/1
+		backup  us-west1 0/1 priority=1`)
+
+	got := locality.Decide(viewer, locality.Policy{}, candidates).Verdicts
+	require.Equal(t, locality.TierOut, got[1].Tier)
+}
