@@ -15,8 +15,11 @@ import (
 const (
 	// cacheProbeInterval is longer than a second, the unit of TTLs and serial numbers.
 	cacheProbeInterval = 1100 * time.Millisecond
-	// cacheProbes is 3, because a cached record may expire between the first two queries.
-	cacheProbes = 3
+	// provingRepeats is how many probes in a row must get the serial number of the one before. One repeat may come from an agent
+	// whose clock is a second behind.
+	provingRepeats = 2
+	// cacheProbes leaves room for those repeats before or after a cached record expires.
+	cacheProbes = 2*provingRepeats + 1
 )
 
 // findCaches records the zones whose cache defeats the percentages of a distribute rule. Without such a rule it looks for none, because
@@ -42,8 +45,9 @@ func (c *Checker) findCaches(ctx context.Context) {
 	c.caches.Store(&found)
 }
 
-// isCached reports whether the cluster DNS repeats an SOA record with a lower TTL. Agents always send the full TTL, and the current time
-// as the serial number. All queries use one socket, so that kube-proxy sends them to one server.
+// isCached reports whether the cluster DNS repeats an SOA record, either with a lower TTL or for several seconds, as it does with keepttl.
+// Agents always send the full TTL, and the current time as the serial number. All queries use one socket, so that kube-proxy sends them
+// to one server.
 func (c *Checker) isCached(ctx context.Context, zone string) bool {
 	if len(c.servers) == 0 {
 		return false
@@ -57,6 +61,7 @@ func (c *Checker) isCached(ctx context.Context, zone string) bool {
 	defer conn.Close()
 
 	var last *dns.SOA
+	repeats := 0
 	for i := range cacheProbes {
 		if i > 0 && !backoff.Sleep(ctx, cacheProbeInterval) {
 			return false
@@ -71,8 +76,13 @@ func (c *Checker) isCached(ctx context.Context, zone string) bool {
 			return false
 		}
 
-		if last != nil && soa.Serial == last.Serial && soa.Hdr.Ttl < last.Hdr.Ttl {
-			return true
+		if last != nil && soa.Serial == last.Serial {
+			repeats++
+			if repeats == provingRepeats || soa.Hdr.Ttl < last.Hdr.Ttl {
+				return true
+			}
+		} else {
+			repeats = 0
 		}
 		last = soa
 	}

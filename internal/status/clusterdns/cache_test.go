@@ -25,6 +25,11 @@ func TestCacheDefeatsPercentages(t *testing.T) {
 		m.Answer[0].Header().Ttl -= n % 3
 	}
 
+	// repeating sends each serial number several times, with the full TTL.
+	repeating := func(times uint32) func(*dns.Msg) {
+		return func(m *dns.Msg) { soa("ns.dns.ZONE", math.MaxInt32+queries.Add(1)/times)(m) }
+	}
+
 	port := freeport.Port(t)
 	cluster := serve(t, net.JoinHostPort(clusterIP, port), aging)
 	file := resolv(t, podSearch)
@@ -49,7 +54,13 @@ func TestCacheDefeatsPercentages(t *testing.T) {
 		cluster.now(rcode(dns.RcodeServerFailure))
 		require.Empty(t, look(), "a cache does not turn a single failure into a problem")
 
-		cluster.now(agents)
+		cluster.now(repeating(2))
 		require.Empty(t, look(), "agents whose clocks differ may send the same serial number")
+
+		cluster.now(repeating(5))
+		for age := range uint32(5) {
+			queries.Store(age)
+			require.Len(t, look(), 1, "a cache with keepttl, whose record is %d s old", age)
+		}
 	})
 }
