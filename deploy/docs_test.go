@@ -336,7 +336,8 @@ const releasedLinks = `
 	deploy/README.md docs/databases.md docs/failover-reference.md#clients-with-a-nodes-address docs/failover.md docs/operation.md docs/outages.md
 	docs/platforms.md docs/private-clusters.md docs/published-hosts.md docs/published-hosts-reference.md docs/recipes.md
 	docs/gateways.md#add-the-tunnel docs/private-clusters.md#connect-ipv4-and-ipv6-clusters docs/routed-services.md docs/security.md
-	docs/stateful-services.md docs/troubleshooting.md docs/watcher.yaml.md docs/without-kubernetes.md`
+	docs/stateful-services.md docs/troubleshooting.md docs/watcher.yaml.md docs/without-kubernetes.md
+	docs/operation.md#dead-nodes docs/operation.md#replace-a-lost-ca docs/operation.md#rotate-the-root-ca`
 
 // TestLinksInMessagesResolve checks the pages and headings that the code, the manifests and the alerts name.
 func TestLinksInMessagesResolve(t *testing.T) {

@@ -74,7 +74,7 @@ func documented(t *testing.T, page, pattern string) (commands []string) {
 func TestDocumentedKeysAreOutsideClone(t *testing.T) {
 	t.Parallel()
 	w := newWorkstation(t)
-	for _, page := range []string{"README.md", "../docs/without-kubernetes.md", "../docs/operation.md"} {
+	for _, page := range []string{"README.md", "../docs/without-kubernetes.md", "../docs/certificates.md"} {
 		commands := documented(t, page, "PKI=|(?:bin/)?isthmus pki init")
 		if len(commands) == 1 { // a rotation needs the CA of the previous page
 			w.do("rm -rf ~/.config")

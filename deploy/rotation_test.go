@@ -45,7 +45,7 @@ func newRotation(t *testing.T) rotation {
 
 // try runs a script as an interactive shell would, which continues after an error.
 func (r rotation) try(script string) ([]byte, error) {
-	directories := documented(r.t, filepath.Join(docs, "operation.md"), "PKI=")[0]
+	directories := documented(r.t, filepath.Join(docs, "certificates.md"), "PKI=")[0]
 	cmd := exec.Command("sh", "-c", secretsInFiles+directories+"\n"+script)
 	cmd.Dir = r.home
 	cmd.Env = append(os.Environ(), "HOME="+r.home, "PATH="+filepath.Dir(r.binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
@@ -99,9 +99,9 @@ func requireMutualTrust(t *testing.T, secrets []corev1.Secret, step string) {
 	}
 }
 
-// TestCARotationCommands runs the steps in docs/operation.md.
+// TestCARotationCommands runs the steps in docs/certificates.md.
 func TestCARotationCommands(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(docs, "operation.md"))
+	text, err := os.ReadFile(filepath.Join(docs, "certificates.md"))
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(text), "\n## Rotate the root CA\n")
 	section, _, _ = strings.Cut(section, "\n## ")

@@ -21,7 +21,7 @@ source:
   # The node addresses that remote clusters use for node ports: external or internal; empty: external if a
   # node has one.
   nodes: ""
-  # Notices a dead node in 8 s, where Kubernetes takes about 50 (docs/operation.md#dead-nodes).
+  # Notices a dead node in 8 s, where Kubernetes takes about 50 (docs/outages.md#dead-nodes).
   probeNodes: true
 
 # Existing gateways for Services without their own load balancer or node port: [{name: default, addresses:
@@ -180,7 +180,7 @@ watcher:
   replicas: 2
   # podIdentity takes up to 1 MiB per 1,000 Pods. Above 10,000 Pods, add that to the request. The limit allows for
   # 100,000: above that, raise it and goMemLimit too. First give the agents, name servers, tunnels and watchers of all
-  # clusters at least half of the new goMemLimit, or they may refuse this cluster's records ("Limits" in docs/operation.md).
+  # clusters at least half of the new goMemLimit, or they may refuse this cluster's records ("Limits" in docs/operation-reference.md).
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi} # no CPU limit: throttling would delay updates

@@ -114,7 +114,7 @@ func (r *Replica) Findings() (all []finding.Finding) {
 		all = append(all, finding.Finding{
 			Code: finding.SuccessorWaiting, Severity: finding.Note,
 			Text:   fmt.Sprintf("a second cluster (instance %q) waits for the name %s, which this one keeps", instance, r.cluster),
-			Remedy: `hand the name over, or uninstall Isthmus there: see "Replace a cluster" in docs/operation.md`,
+			Remedy: `hand the name over, or uninstall Isthmus there: see "Replace a cluster" in docs/replace-and-restore.md`,
 		})
 	}
 	if omitted := r.omitted.Load(); omitted != nil {

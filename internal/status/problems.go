@@ -233,7 +233,7 @@ func (f *findings) checkPublishing() {
 			target = "-c and this watcher's configuration file"
 		}
 		remedy := "to give the name to this cluster, run `isthmus retire " + f.Cluster + "` with " + target + ". " +
-			`See "Replace a cluster" in docs/operation.md`
+			`See "Replace a cluster" in docs/replace-and-restore.md`
 		f.add(finding.NotPublishing, f.Cluster, remedy, "nothing is published: %s", f.Problem)
 	case f.Problem != "":
 		f.add(finding.NotPublishing, f.Cluster,

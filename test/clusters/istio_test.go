@@ -58,7 +58,7 @@ spec:
     - route: [{destination: {host: reviews, subset: v1}, weight: 75}, {destination: {host: reviews, subset: v3}, weight: 25}]
 `
 
-// TestSubsets follows docs/requests.md, with three versions of a service as in Istio's Bookinfo. East begins with a release
+// TestSubsets follows docs/from-istio.md, with three versions of a service as in Istio's Bookinfo. East begins with a release
 // without subsets.
 func TestSubsets(t *testing.T) {
 	s := startShop(t)

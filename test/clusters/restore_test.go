@@ -51,7 +51,7 @@ isthmus connect --context west --context east --image $IMAGE --values values.yam
 // rotationSteps returns the steps of "Rotate the root CA", with the test's configuration directory.
 func rotationSteps(t *testing.T) []pageStep {
 	const directories = "PKI=~/.config/isthmus NEW=~/.config/isthmus-new\n"
-	section := readSection(t, "docs/operation.md", "## Rotate the root CA")
+	section := readSection(t, "docs/certificates.md", "## Rotate the root CA")
 	require.Contains(t, section, directories)
 
 	steps := listedSteps(section)

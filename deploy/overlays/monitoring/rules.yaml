@@ -126,7 +126,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The certificate of {{ $labels.pod }} expires soon and was not renewed
-            runbook: "After it expires, new connections are refused. Run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue --cluster NAME`, then `isthmus pki secrets --cluster NAME | kubectl apply --server-side -f -`. With cert-manager: `kubectl -n isthmus describe certificate`. If the date does not change, the CA is expiring: see \"Rotate the root CA\" in docs/operation.md"
+            runbook: "After it expires, new connections are refused. Run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue --cluster NAME`, then `isthmus pki secrets --cluster NAME | kubectl apply --server-side -f -`. With cert-manager: `kubectl -n isthmus describe certificate`. If the date does not change, the CA is expiring: see \"Rotate the root CA\" in docs/certificates.md"
             runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmuscertificateexpires
         - alert: IsthmusNamesLost
           expr: isthmus_cluster_dns_faults > 0

@@ -269,7 +269,7 @@ func (c *cluster) checkRotation(pkiDir pki.Dir) error {
 	if keepsAll || endsRotation {
 		return nil
 	}
-	return fmt.Errorf("%s also trusts a root CA that is not in %s: finish the rotation first, see docs/operation.md#rotate-the-root-ca",
+	return fmt.Errorf("%s also trusts a root CA that is not in %s: finish the rotation first, see docs/certificates.md#rotate-the-root-ca",
 		c.Name, pkiDir)
 }
 

@@ -79,7 +79,7 @@ const (
 func (c Code) IsAboutRule() bool { return strings.HasPrefix(string(c), "Rule") }
 
 // RemedyRenew is the remedy for a certificate that expires.
-const RemedyRenew = "run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue`, or check why the certificate is not renewed. If the date does not change, the root CA is expiring: rotate it as in docs/operation.md"
+const RemedyRenew = "run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue`, or check why the certificate is not renewed. If the date does not change, the root CA is expiring: rotate it as in docs/certificates.md"
 
 // Severity says whether a finding needs action.
 type Severity uint8

@@ -31,7 +31,7 @@ const (
 	interval = 2 * time.Second
 	timeout  = time.Second // of a query, and of one connection attempt
 	attempts = 5           // outlasts a few lost packets
-	// agentlessInterval is how often a node is checked whose agent is down, because the kubelet logs each connection.
+	// agentlessInterval is how often a node is checked whose agent is down, which takes a connection to its kubelet.
 	agentlessInterval = 10 * time.Second
 	// unprovenInterval is how often a kubelet is tried that has never replied, and how long that may be without a report.
 	unprovenInterval = time.Minute

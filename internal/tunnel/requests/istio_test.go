@@ -88,9 +88,9 @@ endpoints: [%[3]s]
 `, m.port, serverIPs[cluster], strings.Join(endpoints, ", "))
 }
 
-// applyExample applies the YAML under a heading of docs/requests.md in some clusters, with the names of the shop.
+// applyExample applies the YAML under a heading of docs/from-istio.md in some clusters, with the names of the shop.
 func (m *mesh) applyExample(heading string, clusters ...string) {
-	page, err := os.ReadFile("../../../docs/requests.md")
+	page, err := os.ReadFile("../../../docs/from-istio.md")
 	require.NoError(m.t, err)
 	found := regexp.MustCompile("(?s)# " + heading + "\n.*?```yaml\n(.*?)```").FindStringSubmatch(string(page))
 	require.NotNil(m.t, found, heading)

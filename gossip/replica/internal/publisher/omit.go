@@ -84,7 +84,7 @@ func (pl plan) omittedRecords() (services []discovery.Key, hosts, displaced []di
 // and the owners of the omitted ones get Kubernetes Events.
 func (pl plan) findings() (all []finding.Finding) {
 	const raise = "raise GOMEMLIMIT and the memory limit, first of the agents, name servers and watchers of all remote clusters, " +
-		"and then of the local ones: see \"Limits\" in docs/operation.md"
+		"and then of the local ones: see \"Limits\" in docs/operation-reference.md"
 	add := func(text, remedy string) {
 		all = append(all, finding.Finding{Code: finding.RecordsOmitted, Severity: finding.Note, Text: text, Remedy: remedy})
 	}

@@ -37,7 +37,7 @@ func describeExcess(cluster string, selection *part.Selection) finding.Finding {
 		Code: finding.QuotaExceeded, Subject: finding.Subject{Cluster: cluster},
 		Text: fmt.Sprintf("%s exceeds its quota of %s, so this cluster leaves out %d of its exports",
 			cluster, excess.Quota, selection.LeftOut),
-		Remedy: `export less there, or raise import.rules or the memory here ("Limits" in docs/operation.md)`,
+		Remedy: `export less there, or raise import.rules or the memory here ("Limits" in docs/operation-reference.md)`,
 	}
 	if excess.IsConfigured {
 		f.Severity = finding.Note
