@@ -187,7 +187,7 @@ e2e-packages: integration page
 # CONTRIBUTING.md says which code each group covers.
 GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|Security
 GROUP_names   := OrdinaryNames
-GROUP_routed  := RoutedServices
+GROUP_routed  := RoutedServices|RoutingGuides
 GROUP_istio   := Subsets
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|ManagedPlatforms
