@@ -31,7 +31,7 @@ func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []
 
 	// These steps compare the clusters, so they need all candidates.
 	countServing(e, candidates)
-	s.weighHeartbeats(e, candidates)
+	s.applyMissingHeartbeats(e, candidates)
 	if hasClosedPorts {
 		reopenUniquePorts(e, routes, candidates)
 	}
@@ -100,11 +100,4 @@ func countServing(e *discovery.Entry, candidates []locality.Candidate) {
 	for i := range candidates {
 		candidates[i].Ready = e.Candidates[i].Service.Serving()
 	}
-}
-
-// excludeCandidate takes a candidate out of the plan for one IP family. It has no endpoints in that family, so none
-// count as unready there.
-func excludeCandidate(c *locality.Candidate) {
-	c.Reach = locality.NoAddress
-	c.Ready, c.Total = 0, 0
 }

@@ -7,9 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
-	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 )
 
 // Decider makes routing decisions for the clients in one locality. All Deciders of a Source share one tracker.
@@ -60,19 +58,9 @@ type Decision struct {
 
 	generation uint64 // of the state that the decision was made from
 
-	// IP families: see family.go.
-	clients          ipfamily.Clients // the families that clients have
-	primaryV6        bool             // IPv6 is the family that decides where clients go
-	answer4, answer6 *locality.Plan   // the plans for A and AAAA queries
-
-	// A virtual IP is a local address that forwards to the service's clusters (virtual.go). kube-proxy knows no
-	// weights, so a weighted cluster may get a virtual IP of its own, its share IP (virtual_shares.go).
-	virtual       Route          // to the virtual IP, in the families in which clients get it
-	directCluster int            // the local cluster if clients reach it without the virtual IP, or noCluster
-	shares        shareip.Shares // how the clusters behind the virtual IP should divide its connections
-	shareIPs      []Route        // in the order of Routes; nil unless DNS draws among share IPs
-	perRequest    bool           // the tunnel routes each HTTP request
-	awaitsVirtual bool           // local clients need a virtual IP to enter the tunnel, and have none
+	families familyChoice // the plans for A and AAAA queries
+	virtual  virtualIPUse // whether clients get a local address that forwards to the clusters
+	shareIPs shareIPUse   // whether they get such an address for each cluster, so that weights apply
 }
 
 // noCluster is the index of a cluster that is not among the candidates.
@@ -118,23 +106,18 @@ func (s *state) decide(
 		virtualIPs: s.gateways.VirtualIPs(e.Key),
 	}
 	d := &Decision{
-		Entry:   e,
-		Routes:  routes,
-		All:     locality.Decide(*viewer, in.policy, candidates),
-		clients: s.clientFamilies(viewer),
+		Entry:    e,
+		Routes:   routes,
+		All:      locality.Decide(*viewer, in.policy, candidates),
+		families: familyChoice{clients: s.clientFamilies(viewer)},
 	}
 
-	d.V4 = d.planFamily(ipv4, in)
-	d.V6 = d.planFamily(ipv6, in)
-	d.setVirtual(s, in) // before chooseFamilies, because a virtual IP can take a family away
-	d.chooseFamilies()
-	d.setShareIPs(s, in)
-
-	// A virtual IP routes each port separately. Without one, an address has to serve all ports.
-	if !d.HasVirtualIP() {
-		d.answer4 = d.avoidDeadPorts(d.answer4, in)
-		d.answer6 = d.avoidDeadPorts(d.answer6, in)
-	}
+	d.V4 = d.makePlanWithin(ipv4, in)
+	d.V6 = d.makePlanWithin(ipv6, in)
+	d.chooseVirtualIP(s, in)
+	d.V4, d.V6 = d.restrictToVirtualIPFamily(in)
+	d.chooseFamilies(in)
+	d.shareIPs = d.chooseShareIPs(s, in)
 	return d
 }
 
@@ -165,13 +148,13 @@ func (d *Decision) Index(cluster string) int {
 }
 
 // Unresolved reports whether the answer is empty only because a gateway's host name is not resolved yet or a virtual
-// IP is still being created, so that clients should retry. one is the index of the queried cluster, or -1 for any.
-func (d *Decision) Unresolved(one int) bool {
+// IP is still being created, so that clients should retry. cluster is the index of the queried cluster, or -1 for any.
+func (d *Decision) Unresolved(cluster int) bool {
 	if d.Tunnelled() && !d.HasVirtualIP() && d.V4.Empty() && d.V6.Empty() {
 		return true
 	}
-	if one >= 0 {
-		return d.All.Verdicts[one].Reason == locality.ReasonUnresolved
+	if cluster >= 0 {
+		return d.All.Verdicts[cluster].Reason == locality.ReasonUnresolved
 	}
 
 	isUnresolved := func(v locality.Verdict) bool { return v.Reason == locality.ReasonUnresolved }

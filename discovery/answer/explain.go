@@ -124,8 +124,8 @@ type explainer struct {
 	routes     []Route
 	candidates []locality.Candidate
 
-	decision *Decision // set by decide
-	traffic  *traffic  // set by explainTunnel, if the clients use the tunnel
+	decision *Decision      // set by decide
+	tunnel   *tunnelTraffic // set by explainTunnel, if the clients use the tunnel
 }
 
 // newExplainer gathers the inputs of a decision. The caller may change them before it calls decide.

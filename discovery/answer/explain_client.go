@@ -86,15 +86,15 @@ func (c *Client) setAffinity(d *Decision) {
 		if i < 0 {
 			return ""
 		}
-		if ip := d.virtualIP(i); ip != nil {
+		if ip := d.virtualIPFor(i); ip != nil {
 			c.VirtualIP = ip.String()
 			return ""
 		}
 		return d.Entry.Candidates[i].Cluster
 	}
 
-	c.Cluster = pickCluster(d.Plan(ipv4))
-	c.ClusterIPv6 = pickCluster(d.Plan(ipv6))
+	c.Cluster = pickCluster(d.answerPlan(ipv4))
+	c.ClusterIPv6 = pickCluster(d.answerPlan(ipv6))
 	if c.Cluster == "" || c.Cluster == c.ClusterIPv6 {
 		c.Cluster = c.ClusterIPv6
 		c.ClusterIPv6 = ""

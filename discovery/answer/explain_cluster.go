@@ -56,22 +56,22 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 		RTTSeconds: c.RTT.Seconds(),
 		Heard:      c.Freshness.String(),
 		Age:        ex.decider.Age(c.Cluster),
-		Reason:     o.label,
-		Rule:       o.text,
+		Reason:     o.reasonLabel,
+		Rule:       o.ruleText,
 	}
 	if c.IsDown() {
 		x.Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
 	}
 	if o.In {
 		ex.decision.explainAnswers(cluster, &x)
-	} else if ex.traffic == nil && !ex.decision.tunnelDecides() { // it may have taken over in one IP family
+	} else if ex.tunnel == nil && !ex.decision.tunnelPicksCluster() { // it may have taken over in one IP family
 		x.Addresses = strings.Join(ex.decision.addressesOf(cluster), ",")
 	}
 
 	// These steps may replace the reason, the rule or the problem, so the last one that applies wins.
 	x.Problem = ex.problemOf(cluster, o)
 	explainPlaintext(&ex.routes[cluster], o.Verdict, &x)
-	ex.decision.explainFamilies(cluster, o.lacksFamily, &x)
+	ex.decision.explainFamilies(cluster, o, &x)
 
 	// Why, the one-line summary, quotes the rule before explainAllowedClients adds the list of clients to it.
 	tunnelHops, via := describeTunnelHops(&ex.paths[cluster], &ex.routes[cluster])
@@ -79,45 +79,6 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 	x.Why = formatLine(c, o.Verdict, &ex.routes[cluster], tunnelHops, &x)
 	ex.explainAllowedClients(cluster, &x)
 	return x
-}
-
-// outcome is package locality's verdict about a cluster, corrected for IP families, virtual IPs and the tunnel.
-type outcome struct {
-	locality.Verdict
-	label, text    string // for Explained.Reason and Explained.Rule
-	lacksFamily    bool   // the cluster is out only because it lacks the clients' IP family
-	lacksVirtualIP bool   // it is out because clients have no virtual IP at which to enter the tunnel
-}
-
-// outcomeOf starts from the plan that clients really follow, which may cover only their IP family. A cluster that is
-// out there, but not in the plan for both families (All), lacks that family. If the clients use the tunnel,
-// explainTunnel has set ex.traffic, which has the last word.
-func (ex *explainer) outcomeOf(cluster int) outcome {
-	if ex.lacksVirtualIP(cluster) {
-		return noVirtualIPOutcome()
-	}
-
-	d := ex.decision
-	o := outcome{Verdict: d.effectivePlan().Verdicts[cluster]}
-	if o.Tier == locality.TierOut {
-		if overall := d.All.Verdicts[cluster]; overall.Tier == locality.TierOut {
-			o.Verdict = overall // it has the reason that applies to both families
-		} else {
-			o.lacksFamily = true
-		}
-	}
-
-	c := &ex.candidates[cluster]
-	o.Share = d.actualShare(cluster, ex.candidates)
-	o.label = o.Reason.Label()
-	o.text = ruleOf(o.Verdict, c)
-
-	if ex.traffic != nil {
-		reason, rule := ex.traffic.correctVerdict(&o.Verdict, c)
-		o.label = cmp.Or(reason, o.label)
-		o.text = cmp.Or(rule, o.text)
-	}
-	return o
 }
 
 func stateOf(v locality.Verdict) string {
@@ -128,29 +89,6 @@ func stateOf(v locality.Verdict) string {
 		return stateOut
 	}
 	return stateStandby
-}
-
-// ruleOf returns the text of a verdict's rule. It rewords the cases that package locality does not know about.
-func ruleOf(v locality.Verdict, c *locality.Candidate) string {
-	isPathDown := c.IsDown() && c.Health.Evidence == pathhealth.ByPath
-	isInferred := c.Health.IsDown || isPathDown // from other evidence than the gateway's own check
-	isAboutChecks := v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked
-
-	switch {
-	case c.Drained: // by Question.Without
-		return serving.Lost.String()
-	case c.Holds && c.Ready == 0 && v.In: // during a failover delay
-		return serving.Awaited.String()
-	case isInferred && v.Reason.FailsChecks() && v.In:
-		return c.Health.Evidence.Failure() + ", but no alternative"
-	case isInferred && v.Reason.FailsChecks():
-		return c.Health.Evidence.Failure()
-	case isUnheard(*c) && c.Health.KeepsTier && v.In:
-		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
-	case c.Reach == locality.ByTunnel && isAboutChecks:
-		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
-	}
-	return v.Rule()
 }
 
 // gatewayState returns the state of the gateways on the path, or "-" if there are none.
@@ -167,24 +105,24 @@ func gatewayState(c locality.Candidate) string {
 // explainAnswers adds what the DNS answers contain for a selected cluster.
 func (d *Decision) explainAnswers(cluster int, x *Explained) {
 	x.Addresses = strings.Join(d.addressesOf(cluster), ",")
-	if ip := d.virtualIP(cluster); ip != nil {
+	if ip := d.virtualIPFor(cluster); ip != nil {
 		x.VirtualIP = ip.String()
 		x.Rule += "; through virtual IP " + x.VirtualIP
 	}
-	if x.Share == 0 && d.hasDeadPort(cluster) {
+	if x.Share == 0 && d.hasClosedPort(cluster) {
 		x.Rule += "; a port is down, so in SRV records only"
 	}
 }
 
 // addressesOf returns the first addresses that answers have for a cluster. A local headless service can have thousands.
 func (d *Decision) addressesOf(cluster int) (all []string) {
-	for _, v6 := range []bool{ipv4, ipv6} {
-		if d.Plan(v6).Empty() || !d.Plan(v6).Verdicts[cluster].In {
+	for _, f := range []family{ipv4, ipv6} {
+		if d.answerPlan(f).Empty() || !d.answerPlan(f).Verdicts[cluster].In {
 			continue
 		}
 
-		r := d.To(cluster, v6)
-		ips := ofFamily(v6, r.V4, r.V6)
+		r := d.answerRoute(cluster, f)
+		ips := r.addressesIn(f)
 		for _, ip := range ips[:min(len(ips), MaxAddresses)] {
 			all = append(all, ip.String())
 		}
@@ -203,7 +141,7 @@ func (ex *explainer) problemOf(cluster int, o outcome) string {
 
 	c := &ex.candidates[cluster]
 	exposure := ex.state.paths.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
-	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIP(cluster) == nil
+	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIPFor(cluster) == nil
 	if getsGateway && exposure.Note != "" {
 		return exposure.Note + ": " + remedyUseSRV
 	}

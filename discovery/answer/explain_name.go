@@ -22,11 +22,11 @@ const (
 
 // target is what a name refers to: a service, a service in one cluster, or one endpoint there.
 type target struct {
-	entry           *discovery.Entry   // has only one export if the name has a cluster
-	cluster         string             // "" unless the name has one
-	host            string             // the endpoint's host name, or ""
-	service         *discovery.Service // the whole export that the endpoint belongs to
-	sharesVirtualIP bool               // the cluster's virtual IP also routes to other clusters
+	entry              *discovery.Entry   // has only one export if the name has a cluster
+	cluster            string             // "" unless the name has one
+	host               string             // the endpoint's host name, or ""
+	service            *discovery.Service // the whole export that the endpoint belongs to
+	hasCommonVirtualIP bool               // the cluster's virtual IP also routes to other clusters
 }
 
 // PlainName turns the other forms that Isthmus prints into a DNS name: NAMESPACE/NAME, a name with a port, or a URL.
@@ -94,7 +94,7 @@ func (d *Decider) resolveInCluster(name string, e *discovery.Entry, prefix []str
 			name, cluster, e.Key, listClusters(exportersOf(e)))
 	}
 
-	t := &target{cluster: cluster, sharesVirtualIP: len(e.Candidates) > 1}
+	t := &target{cluster: cluster, hasCommonVirtualIP: len(e.Candidates) > 1}
 	key := e.Key
 	if len(prefix) == 2 {
 		t.host = prefix[0]
@@ -112,7 +112,7 @@ func (d *Decider) resolveInCluster(name string, e *discovery.Entry, prefix []str
 	i := slices.IndexFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster == cluster })
 	if own := d.ClusterEntry(e, i); own != nil && t.host == "" {
 		key = own.Key
-		t.sharesVirtualIP = false
+		t.hasCommonVirtualIP = false
 	}
 	t.entry = &discovery.Entry{Key: key, Candidates: []discovery.Candidate{{Cluster: cluster, Service: service}}}
 	return t, nil
@@ -131,7 +131,7 @@ func withHostnames(s *discovery.Service) *discovery.Service {
 // unreachableReason explains why clients cannot be routed to the named cluster or endpoint. It returns "" if they can.
 func (t *target) unreachableReason(r *Route) string {
 	switch {
-	case t.host == "" && t.sharesVirtualIP && r.Reach == locality.ByTunnel:
+	case t.host == "" && t.hasCommonVirtualIP && r.Reach == locality.ByTunnel:
 		return "the virtual IP routes to every cluster that exports the service: " +
 			"add the service to import.perCluster in watcher.yaml, or query the name without the cluster"
 	case t.host == "" || r.ReachesMember(t.service):

@@ -67,10 +67,10 @@ func mayHavePortGap(e *discovery.Entry, closed map[string]string) bool {
 // describePortGap describes a port that is missing in a selected cluster. It returns "" if there is none or clients get a
 // virtual IP.
 func (d *Decision) describePortGap(cluster int) string {
-	if !d.effectivePlan().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
+	if !d.effectivePlan().Verdicts[cluster].In || d.virtualIPFor(cluster) != nil {
 		return ""
 	}
-	p, servedBy := d.missingPort(cluster, false)
+	p, servedBy := d.missingPort(cluster, portsOfGateways)
 	if p == nil {
 		return ""
 	}

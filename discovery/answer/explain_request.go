@@ -34,14 +34,14 @@ func requestOf(q Question) (*http.Request, error) {
 }
 
 // explainRequest returns the rule and the destinations of a request, or nil if the port is routed per connection.
-func (t *traffic) explainRequest() *Request {
+func (t *tunnelTraffic) explainRequest() *Request {
 	rule := t.query.Rule
 	if rule == nil {
 		return nil
 	}
 
 	out := &Request{Rule: rule.Name, By: t.query.RuleBy, TimeoutSeconds: rule.Timeout.Seconds(), Retries: rule.Retries.Attempts}
-	for _, b := range t.clusters {
+	for _, b := range t.backends {
 		share := RequestShare{
 			Service:  string(b.Target.Service),
 			Subset:   b.Subset,

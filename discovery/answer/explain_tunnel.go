@@ -9,7 +9,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
-	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // This file explains the path to a cluster that is reached through the tunnel, or why clients cannot take it. They
@@ -28,27 +27,6 @@ func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) 
 		via = strings.Join(hops, ",")
 	}
 	return hops, via
-}
-
-// lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP.
-// That applies to a selected cluster, and to a standby too while DNS sends the clients elsewhere (bypassesTunnel).
-// It never applies to a viewer outside the local cluster (isElsewhere), whose virtual IPs are unknown.
-func (ex *explainer) lacksVirtualIP(cluster int) bool {
-	d := ex.decision
-	verdict := d.All.Verdicts[cluster]
-	isBypassed := d.bypassesTunnel() && verdict.Tier != locality.TierOut
-	isWanted := verdict.In || isBypassed
-	needsVirtualIP := d.Routes[cluster].Reach == locality.ByTunnel && isWanted && !ex.isElsewhere
-	return needsVirtualIP && !d.HasVirtualIP()
-}
-
-func noVirtualIPOutcome() outcome {
-	return outcome{
-		Verdict:        locality.Verdict{Tier: locality.TierOut},
-		label:          "no_virtual_ip",
-		text:           serving.NoVirtualIP.String(),
-		lacksVirtualIP: true,
-	}
 }
 
 // noTunnelProblem explains why clients cannot use the tunnel, with the remedy. key identifies the missing virtual IP.

@@ -8,45 +8,45 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// Some of a gateway's ports may be down, because of a firewall or a dead backend. An address query names no port, so
-// an address is as healthy as its main port, and among clusters that share traffic, those with all ports up are
-// preferred. SRV records and virtual IPs omit the individual ports that are down.
+// Some of a gateway's ports may be down, because of a firewall or a dead backend. Such ports are called closed.
+// SRV records and virtual IPs simply omit them. An address query names no port, so among the selected clusters, it
+// prefers those that have all ports up.
 
 // minTakeoverShare is the share that fully healthy clusters must already have to take over the others' traffic. It is
 // one half, less rounding: a blocked port or IP family must not more than double any cluster's load.
 const minTakeoverShare = 0.499
 
-// avoidDeadPorts recomputes a plan without the clusters that have a port down, for clients that get gateway addresses.
+// avoidClosedPorts recomputes a plan without the clusters that have a port down, for clients that get gateway addresses.
 // It never moves traffic to a more distant tier. It returns the same plan if it leaves none out.
-func (d *Decision) avoidDeadPorts(plan *locality.Plan, in *inputs) *locality.Plan {
+func (d *Decision) avoidClosedPorts(plan *locality.Plan, in *inputs) *locality.Plan {
 	if !slices.ContainsFunc(d.Routes, func(r Route) bool { return r.closedPorts != nil }) {
 		return plan
 	}
 
 	// Drained makes package locality ignore a candidate.
 	candidates := slices.Clone(in.candidates)
-	isAnyDead := false
+	isAnyClosed := false
 	healthyShare := 0.0
 	for i, v := range plan.Verdicts {
 		switch {
 		case !v.In:
 			candidates[i].Drained = true
-		case d.hasDeadPort(i):
+		case d.hasClosedPort(i):
 			candidates[i].Drained = true
-			isAnyDead = true
+			isAnyClosed = true
 		default:
 			healthyShare += v.Share
 		}
 	}
 
-	if !isAnyDead || healthyShare < minTakeoverShare {
+	if !isAnyClosed || healthyShare < minTakeoverShare {
 		return plan
 	}
 	return locality.Decide(in.viewer, in.policy, candidates)
 }
 
-// hasDeadPort reports whether a non-metrics port is down in a cluster and up in another.
-func (d *Decision) hasDeadPort(cluster int) bool {
+// hasClosedPort reports whether a non-metrics port is down in a cluster and up in another.
+func (d *Decision) hasClosedPort(cluster int) bool {
 	r := &d.Routes[cluster]
 	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(p discovery.Port) bool {
 		return !p.Metrics() && r.isPortClosed(&p)
@@ -89,19 +89,26 @@ func servedElsewhere(e *discovery.Entry, routes []Route, candidates []locality.C
 	return false
 }
 
+// portScope says which of a service's ports clients expect to find in every cluster.
+type portScope int
+
+const (
+	portsOfVirtualIP portScope = iota // all ports
+	portsOfGateways                   // not those that exist only because a virtual IP translates their number
+)
+
 // missingPort returns a port that a cluster lacks, and another cluster that serves it, or nil. It ignores metrics
-// ports, and the local cluster if the virtual IP does not route there.
-func (d *Decision) missingPort(cluster int, withVirtualIP bool) (port *discovery.Port, servedBy string) {
+// ports, and the ports of the local cluster if clients reach that without the virtual IP.
+func (d *Decision) missingPort(cluster int, scope portScope) (port *discovery.Port, servedBy string) {
 	for i, c := range d.Entry.Candidates {
-		if i == cluster || i == d.directCluster || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
+		if i == cluster || i == d.virtual.directCluster || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
 			continue
 		}
 
-		// A translated port exists only at the virtual IP, so other clients cannot miss it.
 		translated := route.TranslatedPorts(c.Service)
 		for j := range c.Service.Ports {
 			p := &c.Service.Ports[j]
-			isExpected := !p.Metrics() && (withVirtualIP || translated[*p] == 0)
+			isExpected := !p.Metrics() && (scope == portsOfVirtualIP || translated[*p] == 0)
 			if isExpected && d.Routes[i].Port(p) != 0 && !d.servesPort(cluster, p) {
 				return p, c.Cluster
 			}

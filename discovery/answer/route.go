@@ -39,6 +39,8 @@ type weightedGateway struct {
 	v4, v6 []net.IP
 }
 
+func (g *weightedGateway) addressesIn(f family) []net.IP { return ofFamily(f, g.v4, g.v6) }
+
 // NewRoute returns a route to the deduplicated addresses. Without any, its Reach is NoAddress.
 func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	r := Route{Reach: locality.NoAddress}
@@ -50,15 +52,15 @@ func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	known := make(map[netip.Addr]struct{}, min(len(addrs), 2*limit))
 	for _, addr := range addrs {
 		addr = addr.Unmap()
-		family := &r.V4
+		list := &r.V4
 		if addr.Is6() {
-			family = &r.V6
+			list = &r.V6
 		}
-		if _, duplicate := known[addr]; duplicate || !addr.IsValid() || len(*family) == limit {
+		if _, duplicate := known[addr]; duplicate || !addr.IsValid() || len(*list) == limit {
 			continue
 		}
 		known[addr] = struct{}{}
-		*family = append(*family, addr.AsSlice())
+		*list = append(*list, addr.AsSlice())
 		r.Reach = reach
 	}
 	return r
@@ -115,20 +117,21 @@ func weightOf(g *discovery.Gateway) uint64 { return uint64(max(g.Weight, 1)) }
 // Addresses returns the addresses of a family for one answer, usually all of them. If the gateways' weights differ, it
 // draws one gateway by weight: clients reorder what they get, so the others must not be in the answer.
 func (r *Route) Addresses(v6 bool, random func() uint64) []net.IP {
+	f := family(v6)
 	if r.weighted == nil {
-		return ofFamily(v6, r.V4, r.V6)
+		return r.addressesIn(f)
 	}
 
 	var total uint64
 	for i := range r.weighted {
-		if len(ofFamily(v6, r.weighted[i].v4, r.weighted[i].v6)) > 0 {
+		if len(r.weighted[i].addressesIn(f)) > 0 {
 			total += r.weighted[i].weight
 		}
 	}
 
 	draw, _ := bits.Mul64(random(), total) // uniform in [0, total), as in locality.Plan.Pick
 	for i := range r.weighted {
-		addrs := ofFamily(v6, r.weighted[i].v4, r.weighted[i].v6)
+		addrs := r.weighted[i].addressesIn(f)
 		if len(addrs) == 0 {
 			continue
 		}
@@ -144,6 +147,7 @@ func (r *Route) Addresses(v6 bool, random func() uint64) []net.IP {
 // -1. client is a hash from [locality.ClientHash]. Few clients move when addresses are added or removed. It does not
 // allocate.
 func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) {
+	f := family(v6)
 	kept = -1
 	draw := locality.DrawFor(client)
 	consider := func(ips []net.IP, weight uint64) {
@@ -157,18 +161,20 @@ func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) 
 	}
 
 	if r.weighted == nil {
-		consider(ofFamily(v6, r.V4, r.V6), 1)
+		consider(r.addressesIn(f), 1)
 	}
 	for i := range r.weighted {
-		consider(ofFamily(v6, r.weighted[i].v4, r.weighted[i].v6), r.weighted[i].weight)
+		consider(r.weighted[i].addressesIn(f), r.weighted[i].weight)
 	}
 	return addrs, kept
 }
 
-func (r *Route) hasAddress(v6 bool) bool { return len(ofFamily(v6, r.V4, r.V6)) > 0 }
+func (r *Route) addressesIn(f family) []net.IP { return ofFamily(f, r.V4, r.V6) }
+
+func (r *Route) hasAddress(f family) bool { return len(r.addressesIn(f)) > 0 }
 
 // failsIn reports whether the cluster has addresses of a family, and failed health checks have removed them all.
-func (r *Route) failsIn(v6 bool) bool { return r.hasFailedFamily && !r.hasAddress(v6) }
+func (r *Route) failsIn(f family) bool { return r.hasFailedFamily && !r.hasAddress(f) }
 
 // Port returns the port that clients connect to for a service port. It returns 0 if the gateways do not forward it, or
 // if it is down here and up in another cluster.

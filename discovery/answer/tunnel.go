@@ -3,13 +3,11 @@ package answer
 import (
 	"slices"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which
-// routes to the local tunnel; the tunnel picks a cluster for each connection. A virtual IP may also stand for one
-// cluster or one member of a service: see virtual_keys.go.
+// routes to the local tunnel. The tunnel, and not DNS, then picks a cluster for each connection.
 
 // Tunnelled reports whether the virtual IP routes to the local tunnel, because a remote cluster is reachable only
 // through it.
@@ -17,154 +15,40 @@ func (d *Decision) Tunnelled() bool {
 	return slices.ContainsFunc(d.Routes, func(r Route) bool { return r.Reach == locality.ByTunnel })
 }
 
-// tunnelDecides reports whether the local tunnel, and not DNS, selects the cluster for all clients. The tunnel
-// connects in either IP family, so a cluster need not have the clients' primary family (primaryV6).
-func (d *Decision) tunnelDecides() bool {
+// forwardsToTunnel reports whether the virtual IP routes to the local tunnel for either reason: to reach a remote
+// cluster, or to route each HTTP request.
+func (d *Decision) forwardsToTunnel() bool { return d.virtual.perRequest || d.Tunnelled() }
+
+// tunnelPicksCluster reports whether all clients connect through the local tunnel. The clusters' IP families do not
+// matter then, because the tunnel connects to them in either.
+func (d *Decision) tunnelPicksCluster() bool {
 	if d.Tunnelled() && !d.HasVirtualIP() {
-		return true // the virtual IP is being created, or is in a remote cluster, so its families are unknown
+		// The virtual IP is still being created, or the clients are in a remote cluster. Assume that they can use it.
+		return true
 	}
 
-	primary := d.familyPlan(d.primaryV6)
-	entersTunnel := (d.perRequest || d.Tunnelled()) && d.virtual.hasAddress(d.primaryV6)
-	if !entersTunnel || primary.Empty() {
+	// The name must resolve to the tunnel in the IP family that decides where clients go.
+	f := d.families.primary
+	plan := d.planWithin(f)
+	resolvesToTunnel := d.forwardsToTunnel() && d.virtual.route.hasAddress(f) && !plan.Empty()
+	if !resolvesToTunnel {
 		return false
 	}
 
-	if d.directCluster == noCluster {
-		return true
-	}
-	// directCluster is the local cluster, which clients reach without the tunnel if a plan selects it.
-	return !d.All.Verdicts[d.directCluster].In && !primary.Verdicts[d.directCluster].In
+	// DNS must not send any clients straight to the local cluster's own Service.
+	local := d.virtual.directCluster
+	someConnectDirectly := local != noCluster && (d.All.Verdicts[local].In || plan.Verdicts[local].In)
+	return !someConnectDirectly
 }
 
-// bypassesTunnel reports whether DNS sends clients elsewhere while they lack a virtual IP to enter the tunnel: the
-// plan All gives a share to clusters that they cannot reach (lostShare), and other clusters can take it.
+// bypassesTunnel reports whether DNS sends clients to other clusters than the selected ones, because the virtual IP
+// at which they would enter the tunnel does not exist yet.
 func (d *Decision) bypassesTunnel() bool {
-	return d.awaitsVirtual && d.lostShare(d.primaryV6) > 0 && !d.familyPlan(d.primaryV6).Empty()
-}
-
-// Behind returns the exports that the virtual IP of a key may route to, or nil. For a service's own key, it omits the
-// local cluster, except with `virtualIPs: always` or routing per request. The entry is stable while the service is
-// unchanged, so decisions about it stay cached.
-func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
-	viewer := d.source.Viewer()
-	if viewer == nil {
-		return nil
+	if !d.virtual.isAwaited {
+		return false
 	}
 
-	host, cluster, service := SplitKey(key)
-	e := d.source.Table.Lookup(service)
-	switch {
-	case e == nil:
-		return nil
-	case cluster == "" && d.current().includesLocal(e):
-		return e
-	case cluster == "":
-		return withoutLocal(viewer, e)
-	case cluster == AllClusters:
-		return e
-	case host == "":
-		return Clusters(e)[key]
-	}
-
-	// The key is that of a member.
-	c := e.Candidate(cluster)
-	if c == nil || c.Kind != discovery.KindHeadless {
-		return nil
-	}
-	if member := Members(e)[key]; member != nil {
-		return member
-	}
-
-	// The member has no endpoints until its Pod is back.
-	gone := *c
-	gone.Endpoints = nil
-	gone.Counts = []discovery.ZoneCount{{}}
-	return memberEntry(host, cluster, &gone)
-}
-
-// The keys under which an entry caches its parts: see [discovery.Entry.Memo].
-type (
-	withoutMemo  string // the name of the omitted cluster
-	clustersMemo struct{}
-	membersMemo  struct{}
-)
-
-// withoutLocal returns an entry without the export of the viewer's cluster. The result is cached in e.
-func withoutLocal(viewer *discovery.Viewer, e *discovery.Entry) *discovery.Entry {
-	if e.Candidate(viewer.Cluster) == nil {
-		return e
-	}
-
-	remote, known := e.Memo(withoutMemo(viewer.Cluster)).(*discovery.Entry)
-	if !known {
-		isLocal := func(c discovery.Candidate) bool { return c.Cluster == viewer.Cluster }
-		remote = &discovery.Entry{Key: e.Key, Candidates: slices.DeleteFunc(slices.Clone(e.Candidates), isLocal)}
-		e.SetMemo(withoutMemo(viewer.Cluster), remote)
-	}
-	return remote
-}
-
-// Clusters returns the exports of a service that are reached through tunnels, each as a service of its own. The result
-// is cached in the entry.
-func Clusters(e *discovery.Entry) map[discovery.Key]*discovery.Entry {
-	if all, known := e.Memo(clustersMemo{}).(map[discovery.Key]*discovery.Entry); known {
-		return all
-	}
-
-	all := map[discovery.Key]*discovery.Entry{}
-	for i, c := range e.Candidates {
-		if key := ClusterKey(c.Cluster, e.Key); c.Service.AcceptsTunnel() {
-			all[key] = &discovery.Entry{Key: key, Candidates: e.Candidates[i : i+1]}
-		}
-	}
-	e.SetMemo(clustersMemo{}, all)
-	return all
-}
-
-// ClusterEntry returns export i of a service as a service of its own, or nil unless it has its own virtual IP.
-func (d *Decider) ClusterEntry(e *discovery.Entry, i int) *discovery.Entry {
-	if c := e.Candidates[i]; c.Service.Tunnel {
-		if key := ClusterKey(c.Cluster, e.Key); len(d.source.Gateways().VirtualIPs(key)) > 0 {
-			return Clusters(e)[key]
-		}
-	}
-	return nil
-}
-
-// Members returns the members of a headless service that are reached through tunnels, each as a service of its own.
-// The result is cached in the entry.
-func Members(e *discovery.Entry) map[discovery.Key]*discovery.Entry {
-	hasMembers := func(c discovery.Candidate) bool {
-		return c.Service.AcceptsTunnel() && c.Service.Kind == discovery.KindHeadless
-	}
-	if !slices.ContainsFunc(e.Candidates, hasMembers) {
-		return nil
-	}
-	if all, known := e.Memo(membersMemo{}).(map[discovery.Key]*discovery.Entry); known {
-		return all
-	}
-
-	all := map[discovery.Key]*discovery.Entry{}
-	for _, c := range e.Candidates {
-		if !hasMembers(c) {
-			continue
-		}
-		for _, endpoint := range c.Service.Endpoints {
-			host := endpoint.Hostname
-			key := MemberKey(host, c.Cluster, e.Key)
-			if host != "" && all[key] == nil {
-				all[key] = memberEntry(host, c.Cluster, MemberOf(c.Service, host))
-			}
-		}
-	}
-	e.SetMemo(membersMemo{}, all)
-	return all
-}
-
-func memberEntry(host, cluster string, member *discovery.Service) *discovery.Entry {
-	return &discovery.Entry{
-		Key:        MemberKey(host, cluster, member.Key()),
-		Candidates: []discovery.Candidate{{Cluster: cluster, Service: member}},
-	}
+	isSelectedUnreachable := d.unreachableShare(d.families.primary) > 0
+	hasAlternative := !d.planWithin(d.families.primary).Empty()
+	return isSelectedUnreachable && hasAlternative
 }

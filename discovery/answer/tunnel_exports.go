@@ -36,7 +36,7 @@ func (d *Decider) Exports(t serving.Target) *serving.Exports {
 		return cached.exports
 	}
 
-	exports := d.buildExports(d.current(), e, t.Cluster != "")
+	exports := d.buildExports(d.current(), e, t)
 	e.SetMemo(exportsMemo{d}, cachedExports{decision, exports})
 	return exports
 }
@@ -55,9 +55,9 @@ func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
 	return d.source.Table.Lookup(t.Service)
 }
 
-// buildExports makes its own decision, because the state may have changed since the cached one. pinned says that the
-// target names a cluster.
-func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *serving.Exports {
+// buildExports converts e, the entry of a target, for package serving. It makes its own decision, because the state may
+// have changed since the cached one.
+func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *serving.Exports {
 	viewer := d.viewer(s)
 	routes, candidates := s.buildRoutes(e, s.paths.Resolve(nil, e))
 	decision := s.decide(&viewer, e, routes, candidates)
@@ -68,7 +68,7 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 		Plan:             decision.All,
 		Affine:           decision.All.Affine(),
 		Resolves:         decision.HasVirtualIP(),
-		IncludesLocal:    s.includesLocal(e),
+		IncludesLocal:    s.virtualIPIncludesLocal(e),
 		MayHaveOneWriter: route.MayHaveOneWriter(e),
 		// Without Kubernetes, virtual IPs are on loopback, and nothing but the tunnel listens there.
 		BypassesTunnel: !slices.ContainsFunc(s.gateways.VirtualIPs(e.Key), netip.Addr.IsLoopback),
@@ -79,11 +79,9 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 			exports.Listening = append(exports.Listening, serving.Port{Number: p.Port, Protocol: p.Protocol})
 		}
 	}
-	whole := d.source.Table.Lookup(e.Candidates[0].Service.Key())         // e may be only a part of the service
-	if host, _, _ := SplitKey(e.Key); host == "" && s.perRequest(whole) { // only the key of a member has a host
-		exports.PerRequest = httpPorts(whole)
-	}
+	exports.PerRequest = s.perRequestPorts(e)
 
+	namesCluster := t.Cluster != ""
 	for i, c := range e.Candidates {
 		export := serving.Export{
 			Candidate:  candidates[i],
@@ -91,7 +89,7 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 			Ready:      c.Service.Ready(),
 			Serving:    c.Service.Serving(),
 			Total:      c.Service.Total(),
-			Forwarding: s.paths.Forwarding(c, routes[i].Reach, pinned),
+			Forwarding: s.paths.Forwarding(c, routes[i].Reach, namesCluster),
 			Answers:    decision.actualShare(i, candidates),
 		}
 		if c.Service.Tunnel && c.Cluster != viewer.Cluster {
@@ -105,4 +103,15 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 		exports.All = append(exports.All, export)
 	}
 	return exports
+}
+
+// perRequestPorts returns the ports on which the tunnel routes each HTTP request. They are those of the whole service,
+// even if e is only one cluster or subset of it. A member of a headless service has none.
+func (s *state) perRequestPorts(e *discovery.Entry) []serving.Port {
+	wholeService := s.table.Lookup(e.Candidates[0].Service.Key())
+	member, _, _ := SplitKey(e.Key)
+	if member != "" || !s.perRequest(wholeService) {
+		return nil
+	}
+	return httpPorts(wholeService)
 }

@@ -1,7 +1,6 @@
 package answer
 
 import (
-	"net"
 	"net/netip"
 	"slices"
 
@@ -13,65 +12,61 @@ import (
 // clusters, or to the local tunnel. An A record carries no port, so clients need a virtual IP if a gateway listens on
 // other ports than the service. Package virtual creates it, and this file decides when DNS returns it.
 
-// To returns the route for clients that are sent to a cluster: to its share IP (a further virtual IP that lets DNS
-// apply weights, see virtual_shares.go), to the service's virtual IP, or to the cluster's own addresses.
-func (d *Decision) To(cluster int, v6 bool) *Route {
-	if d.hasShareIP(cluster, v6) {
-		return &d.shareIPs[cluster]
-	}
-	if cluster != d.directCluster && d.virtual.hasAddress(v6) {
-		return &d.virtual
-	}
-	return &d.Routes[cluster]
+// virtualIPUse says whether the clients of a service get its virtual IP.
+type virtualIPUse struct {
+	// route has the virtual IP in the families in which DNS returns it.
+	route Route
+	// directCluster is the index of the local cluster, whose own Service clients normally get instead of the virtual IP.
+	// It is noCluster if no cluster is such an exception.
+	directCluster int
+	// perRequest reports that the virtual IP forwards to the tunnel, which routes each HTTP request.
+	perRequest bool
+	// isAwaited reports that clients need the virtual IP to enter the tunnel, and that it does not exist yet.
+	isAwaited bool
 }
 
 // HasVirtualIP reports whether any clients get the virtual IP.
-func (d *Decision) HasVirtualIP() bool { return len(d.virtual.V4)+len(d.virtual.V6) > 0 }
+func (d *Decision) HasVirtualIP() bool { return len(d.virtual.route.V4)+len(d.virtual.route.V6) > 0 }
 
 // NeedsVirtualIP reports whether clients should get a virtual IP, whether it exists or not.
-func (d *Decision) NeedsVirtualIP() bool { return d.portsDiffer(d.V4) || d.portsDiffer(d.V6) }
+func (d *Decision) NeedsVirtualIP() bool {
+	return d.planNeedsVirtualIP(d.V4) || d.planNeedsVirtualIP(d.V6)
+}
 
-// setVirtual sets d.virtual, the route to the virtual IP in the families in which clients get it, and d.directCluster,
-// the local cluster if its clients bypass the virtual IP. It may replace the plan of one family, d.V4 or d.V6.
-func (d *Decision) setVirtual(s *state, in *inputs) {
-	d.directCluster = noCluster
-	viewer := in.viewer
-	// Explain may ask for a viewer outside the local cluster (s.viewer), where the local virtual IPs do not apply.
-	if viewer.VirtualIPs == discovery.VirtualIPsNever || viewer.Cluster != s.viewer.Cluster {
+// chooseVirtualIP sets d.virtual.
+func (d *Decision) chooseVirtualIP(s *state, in *inputs) {
+	d.virtual = virtualIPUse{directCluster: noCluster}
+	clientsAreElsewhere := in.viewer.Cluster != s.viewer.Cluster // as with `isthmus explain --from`
+	if in.viewer.VirtualIPs == discovery.VirtualIPsNever || clientsAreElsewhere {
 		return
 	}
 
-	includesLocal := s.includesLocal(d.Entry)
-	d.perRequest = includesLocal && s.perRequest(d.Entry)
-	if !includesLocal {
-		d.directCluster = d.Index(viewer.Cluster)
+	includesLocal := s.virtualIPIncludesLocal(d.Entry)
+	if includesLocal {
+		d.virtual.perRequest = s.perRequest(d.Entry)
+	} else {
+		d.virtual.directCluster = d.Index(in.viewer.Cluster)
 	}
+
 	if len(in.virtualIPs) == 0 {
-		d.awaitsVirtual = d.Tunnelled()
+		d.virtual.isAwaited = d.Tunnelled()
 		return
 	}
 
+	// Affinity needs the client's address. A resolver hides it from DNS, but kube-proxy sees it.
+	isAlwaysNeeded := includesLocal || d.All.Affine()
 	var addrs []netip.Addr
-	for _, addr := range in.virtualIPs {
-		// Affinity needs the client's address. A resolver hides it from DNS, but kube-proxy sees it.
-		if includesLocal || d.All.Affine() || d.portsDiffer(d.familyPlan(addr.Is6())) {
+	for _, addr := range in.virtualIPs { // one for each IP family
+		if isAlwaysNeeded || d.planNeedsVirtualIP(d.planWithin(familyOf(addr))) {
 			addrs = append(addrs, addr)
 		}
 	}
-	d.virtual = NewRoute(locality.ByService, addrs)
-
-	// If the virtual IP has only one family, the other must not resolve to gateways that have the wrong ports.
-	switch {
-	case len(d.virtual.V4) > 0 && len(d.virtual.V6) == 0 && d.portsDiffer(d.V6):
-		d.V6 = d.planDirect(ipv6, in)
-	case len(d.virtual.V6) > 0 && len(d.virtual.V4) == 0 && d.portsDiffer(d.V4):
-		d.V4 = d.planDirect(ipv4, in)
-	}
+	d.virtual.route = NewRoute(locality.ByService, addrs)
 }
 
-// includesLocal reports whether the virtual IP of a service also stands for the local cluster.
+// virtualIPIncludesLocal reports whether the virtual IP of a service also forwards to the local cluster.
 // It does with `virtualIPs: always`, and with per-request routing once the virtual IP forwards to the tunnel.
-func (s *state) includesLocal(e *discovery.Entry) bool {
+func (s *state) virtualIPIncludesLocal(e *discovery.Entry) bool {
 	if s.viewer.VirtualIPs == discovery.VirtualIPsAlways {
 		return true
 	}
@@ -79,65 +74,64 @@ func (s *state) includesLocal(e *discovery.Entry) bool {
 	return tunnelListens && s.perRequest(e)
 }
 
-// planDirect returns the plan for a family in which clients have no virtual IP. It has the local cluster if that is
-// selected and has no address in the other family, because the name would otherwise resolve in neither.
-func (d *Decision) planDirect(v6 bool, in *inputs) *locality.Plan {
-	if d.directCluster == noCluster || !d.All.Verdicts[d.directCluster].In || d.Routes[d.directCluster].hasAddress(!v6) {
-		return emptyPlan
-	}
-
-	candidates := slices.Clone(in.candidates)
-	for i := range candidates {
-		if i != d.directCluster {
-			excludeCandidate(&candidates[i])
-		}
-	}
-	return locality.Decide(in.viewer, in.policy, candidates)
-}
-
-// portsDiffer reports whether a plan needs a virtual IP: a cluster is behind the tunnel, or a selected cluster has a
-// gateway with other ports than the service, or lacks a port that another cluster serves.
-func (d *Decision) portsDiffer(plan *locality.Plan) bool {
+// planNeedsVirtualIP reports whether the clusters' own addresses are not enough for clients to follow a plan.
+func (d *Decision) planNeedsVirtualIP(plan *locality.Plan) bool {
 	for i := range plan.Verdicts {
-		switch {
-		case i == d.directCluster:
+		if i == d.virtual.directCluster {
 			continue
-		case d.Routes[i].Reach == locality.ByTunnel:
-			// Even if the cluster is not selected now: clients can then fail over to it without another lookup.
+		}
+		// A cluster behind the tunnel counts even as a standby, so that clients fail over to it without another lookup.
+		if d.Routes[i].Reach == locality.ByTunnel {
 			return true
-		case !plan.Verdicts[i].In:
-			continue
 		}
-
-		ports := d.Entry.Candidates[i].Service.Ports
-		for j := range ports {
-			if port := d.Routes[i].Port(&ports[j]); port != 0 && port != ports[j].Port {
-				return true
-			}
-		}
-		if missed, _ := d.missingPort(i, true); missed != nil {
+		if plan.Verdicts[i].In && d.portsDiffer(i) {
 			return true
 		}
 	}
 	return false
 }
 
-// virtualIP returns the virtual IP by which clients are sent to a cluster, or nil if they get the cluster's addresses.
-func (d *Decision) virtualIP(cluster int) net.IP {
-	v6 := d.reportedFamily()
-	if r := d.To(cluster, v6); r != &d.Routes[cluster] {
-		return ofFamily(v6, r.V4, r.V6)[0]
+// portsDiffer reports whether a cluster listens on other ports than the service, or lacks one that another cluster serves.
+func (d *Decision) portsDiffer(cluster int) bool {
+	ports := d.Entry.Candidates[cluster].Service.Ports
+	for i := range ports {
+		if port := d.Routes[cluster].Port(&ports[i]); port != 0 && port != ports[i].Port {
+			return true
+		}
 	}
-	return nil
+
+	missing, _ := d.missingPort(cluster, portsOfVirtualIP)
+	return missing != nil
 }
 
-// reportedFamily returns the family that stands for both where only one address or share can be given: the primary
-// family, unless only the other has the virtual IP.
-func (d *Decision) reportedFamily() (v6 bool) {
-	v6 = d.primaryV6
-	onlyOther := !d.virtual.hasAddress(v6) && d.HasVirtualIP()
-	if onlyOther && !d.Plan(!v6).Empty() {
-		return !v6
+// restrictToVirtualIPFamily returns the plans V4 and V6, corrected for a virtual IP that has only one family. For
+// example, if it has only IPv4, AAAA queries must not resolve to gateways that listen on the wrong ports.
+func (d *Decision) restrictToVirtualIPFamily(in *inputs) (v4, v6 *locality.Plan) {
+	restrict := func(f family) *locality.Plan {
+		plan := d.planWithin(f)
+		virtualIPLacksFamily := d.HasVirtualIP() && !d.virtual.route.hasAddress(f)
+		if virtualIPLacksFamily && d.planNeedsVirtualIP(plan) {
+			return d.planWithoutRemotes(f, in)
+		}
+		return plan
 	}
-	return v6
+	return restrict(ipv4), restrict(ipv6)
+}
+
+// planWithoutRemotes returns the plan for the family that the virtual IP lacks. It is empty, unless the local cluster
+// is selected and has only that family: the name would then resolve in neither.
+func (d *Decision) planWithoutRemotes(f family, in *inputs) *locality.Plan {
+	local := d.virtual.directCluster
+	isLocalSelected := local != noCluster && d.All.Verdicts[local].In
+	if !isLocalSelected || d.Routes[local].hasAddress(f.other()) {
+		return emptyPlan
+	}
+
+	candidates := slices.Clone(in.candidates)
+	for i := range candidates {
+		if i != local {
+			excludeCandidate(&candidates[i])
+		}
+	}
+	return locality.Decide(in.viewer, in.policy, candidates)
 }

@@ -42,9 +42,11 @@ func HostKey(host, cluster string, member *discovery.Service) discovery.Key {
 // SplitKey splits the key of any virtual IP. host and cluster are "" if it has none.
 func SplitKey(key discovery.Key) (host, cluster string, service discovery.Key) {
 	rest := string(key)
-	// Up to two labels precede NAME.NAMESPACE, and the last of them is the cluster.
-	for range min(strings.Count(rest, ".")-1, 2) {
-		host = cluster
+	labels := strings.Count(rest, ".") + 1
+	if labels >= 4 { // HOST.CLUSTER.NAME.NAMESPACE
+		host, rest, _ = strings.Cut(rest, ".")
+	}
+	if labels >= 3 { // CLUSTER.NAME.NAMESPACE
 		cluster, rest, _ = strings.Cut(rest, ".")
 	}
 	return host, cluster, discovery.Key(rest)

@@ -9,41 +9,60 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 )
 
-// kube-proxy knows no weights: a virtual IP divides its connections by the number of addresses behind it. So if a user
-// has set the shares, each cluster gets a further virtual IP, its share IP, and DNS draws among those. Package shareip
-// has the details.
+// kube-proxy knows no weights: it divides the connections to a service's virtual IP evenly among the addresses behind
+// it. So if a user asks for 90% in east and 10% in west, each of the two clusters gets a further virtual IP, called its
+// share IP. DNS then returns east's share IP in 90% of its answers.
+
+// shareIPUse says whether the clients of a service get share IPs.
+type shareIPUse struct {
+	summary shareip.Shares
+	routes  []Route // to each cluster's share IP, in the order of Decision.Routes; nil if DNS returns none
+}
+
+// has reports whether DNS returns a share IP for a cluster in a family.
+func (u *shareIPUse) has(cluster int, f family) bool {
+	return u.routes != nil && u.routes[cluster].hasAddress(f)
+}
 
 // Shares returns how the clusters behind the virtual IP should divide its connections. It returns the zero value unless
 // clients get a virtual IP that forwards to gateways.
-func (d *Decision) Shares() shareip.Shares { return d.shares }
+func (d *Decision) Shares() shareip.Shares { return d.shareIPs.summary }
 
-// setShareIPs makes DNS return the share IPs that exist, in the families in which it would return the service's virtual IP.
-func (d *Decision) setShareIPs(s *state, in *inputs) {
-	d.shares = d.findShares(in)
-	if !d.shares.AreDrawn() {
-		return
+// chooseShareIPs finds the share IPs that DNS returns instead of the service's virtual IP.
+func (d *Decision) chooseShareIPs(s *state, in *inputs) shareIPUse {
+	if !d.HasVirtualIP() || d.forwardsToTunnel() {
+		return shareIPUse{} // DNS or the tunnel picks the cluster, and both apply weights
+	}
+	summary := d.summarizeShares(in)
+	if !summary.AreDrawn() {
+		return shareIPUse{summary: summary} // the user has set no weights, or the name must keep one address
 	}
 
-	d.shareIPs = make([]Route, len(d.Routes))
-	isUnused := func(addr netip.Addr) bool { return !d.virtual.hasAddress(addr.Is6()) }
-	for _, cluster := range d.shares.Clusters {
-		addrs := slices.Clone(s.gateways.VirtualIPs(shareip.Key(cluster, d.Entry.Key)))
-		d.shareIPs[d.Index(cluster)] = NewRoute(locality.ByService, slices.DeleteFunc(addrs, isUnused))
-		d.shares.IsIncomplete = d.shares.IsIncomplete || len(addrs) == 0
+	routes := make([]Route, len(d.Routes))
+	virtualIPLacksFamily := func(addr netip.Addr) bool { return !d.virtual.route.hasAddress(familyOf(addr)) }
+	for _, cluster := range summary.Clusters {
+		existing := s.gateways.VirtualIPs(shareip.Key(cluster, d.Entry.Key))
+		if len(existing) == 0 {
+			summary.IsIncomplete = true
+		}
+		usable := slices.DeleteFunc(slices.Clone(existing), virtualIPLacksFamily)
+		routes[d.Index(cluster)] = NewRoute(locality.ByService, usable)
 	}
+	return shareIPUse{summary: summary, routes: routes}
 }
 
-// findShares describes how the clusters behind the service's virtual IP are meant to divide its connections.
-func (d *Decision) findShares(in *inputs) (shares shareip.Shares) {
-	if !d.HasVirtualIP() || d.Tunnelled() || d.perRequest { // DNS or the tunnel follows the weights
-		return shares
+// summarizeShares lists the clusters behind the virtual IP, and the settings that decide whether they need share IPs.
+func (d *Decision) summarizeShares(in *inputs) shareip.Shares {
+	shares := shareip.Shares{
+		// A user sets shares with a `distribute` rule, or with the weight of an export (below).
+		AreSet: in.policy.Distributes(in.viewer.Locality),
+		// With either of these, the name must keep one address.
+		IsAlways:    in.viewer.VirtualIPs == discovery.VirtualIPsAlways,
+		HasAffinity: d.All.Affine(),
 	}
 
-	shares.AreSet = in.policy.Distributes(in.viewer.Locality)
-	shares.IsAlways = in.viewer.VirtualIPs == discovery.VirtualIPsAlways
-	shares.HasAffinity = d.All.Affine()
 	for i, c := range in.candidates {
-		if i == d.directCluster { // the local cluster, if clients reach it without the virtual IP
+		if i == d.virtual.directCluster { // the local cluster, if clients reach it without the virtual IP
 			continue
 		}
 
@@ -57,59 +76,7 @@ func (d *Decision) findShares(in *inputs) (shares shareip.Shares) {
 }
 
 // isBehindVirtualIP reports whether a cluster gets clients of one family through the virtual IP.
-func (d *Decision) isBehindVirtualIP(cluster int, v6 bool) bool {
-	plan := d.Plan(v6)
-	return d.virtual.hasAddress(v6) && !plan.Empty() && plan.Verdicts[cluster].In
-}
-
-func (d *Decision) hasShareIP(cluster int, v6 bool) bool {
-	return d.shareIPs != nil && d.shareIPs[cluster].hasAddress(v6)
-}
-
-// actualShare returns the part of the clients that a cluster really gets, which may differ from the planned one.
-func (d *Decision) actualShare(cluster int, candidates []locality.Candidate) float64 {
-	plan := d.effectivePlan()
-	if answers := d.Plan(d.primaryV6); answers != d.familyPlan(d.primaryV6) { // avoidDeadPorts has replaced the plan
-		return answers.Verdicts[cluster].Share
-	}
-
-	kubeProxyDecides := d.virtualIP(cluster) != nil && plan.Verdicts[cluster].In && !d.Tunnelled() && !d.perRequest
-	if kubeProxyDecides {
-		return d.shareBehindVirtualIP(cluster, plan, candidates)
-	}
-	return plan.Verdicts[cluster].Share
-}
-
-// shareBehindVirtualIP returns what a cluster gets through its share IP, plus its part of the connections to the
-// service's virtual IP. That IP gets the answers of all clusters without a share IP, and divides them by address.
-// For example, if it gets 80% and the cluster has 1 of the 4 addresses behind it, the cluster's part is 20%.
-func (d *Decision) shareBehindVirtualIP(cluster int, plan *locality.Plan, candidates []locality.Candidate) float64 {
-	prefersIPv6 := d.clients.HaveBoth() && d.virtual.hasAddress(ipv6) && !d.Plan(ipv6).Empty()
-	v6 := prefersIPv6 || d.reportedFamily()
-
-	var clusterAddrs, allAddrs float64 // numbers of addresses behind the virtual IP
-	var toShareIP, toVirtualIP float64 // shares of the DNS answers
-	for i := range d.Routes {
-		r, verdict := &d.Routes[i], &plan.Verdicts[i]
-		if !verdict.In || i == d.directCluster {
-			continue
-		}
-
-		addrs := float64(len(ofFamily(v6, r.V4, r.V6)))
-		// The local Service counts with its ready endpoints, not with its ClusterIP.
-		if r.Reach == locality.ByService {
-			addrs = float64(candidates[i].Ready)
-		}
-		if i == cluster {
-			clusterAddrs = addrs
-		}
-		allAddrs += addrs
-
-		if !d.hasShareIP(i, v6) {
-			toVirtualIP += verdict.Share
-		} else if i == cluster {
-			toShareIP = verdict.Share
-		}
-	}
-	return toShareIP + toVirtualIP*clusterAddrs/max(allAddrs, 1)
+func (d *Decision) isBehindVirtualIP(cluster int, f family) bool {
+	plan := d.answerPlan(f)
+	return d.virtual.route.hasAddress(f) && !plan.Empty() && plan.Verdicts[cluster].In
 }

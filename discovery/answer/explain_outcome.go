@@ -1,0 +1,106 @@
+package answer
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+)
+
+// outcome says whether a cluster gets traffic, and why. It is package locality's verdict, corrected for what that
+// package does not know: IP families, virtual IPs and the tunnel.
+//
+// A cluster is selected if In is set, out (not eligible) if its Tier is TierOut, and otherwise on standby.
+type outcome struct {
+	locality.Verdict
+	reasonLabel    string // why, for programs: Explained.Reason
+	ruleText       string // why, in words: Explained.Rule
+	lacksFamily    bool   // the cluster is out only because it lacks the clients' IP family
+	lacksVirtualIP bool   // it is out because clients have no virtual IP at which to enter the tunnel
+}
+
+// outcomeOf returns the outcome for one cluster.
+func (ex *explainer) outcomeOf(cluster int) outcome {
+	if ex.lacksVirtualIP(cluster) {
+		return outcome{
+			Verdict:        locality.Verdict{Tier: locality.TierOut},
+			reasonLabel:    "no_virtual_ip",
+			ruleText:       serving.NoVirtualIP.String(),
+			lacksVirtualIP: true,
+		}
+	}
+
+	// The plan that clients follow may cover only the clusters that have their IP family.
+	d := ex.decision
+	o := outcome{Verdict: d.effectivePlan().Verdicts[cluster]}
+	if o.Tier == locality.TierOut {
+		if inAnyFamily := d.All.Verdicts[cluster]; inAnyFamily.Tier == locality.TierOut {
+			o.Verdict = inAnyFamily // it has the reason that applies to both families
+		} else {
+			o.lacksFamily = true
+		}
+	}
+
+	c := &ex.candidates[cluster]
+	o.Share = d.actualShare(cluster, ex.candidates)
+	o.reasonLabel = o.Reason.Label()
+	o.ruleText = ruleOf(o.Verdict, c)
+
+	if ex.tunnel != nil { // the clients use the tunnel, which may choose differently than DNS
+		ex.tunnel.correctOutcome(&o, c.Cluster)
+	}
+	return o
+}
+
+// lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP.
+func (ex *explainer) lacksVirtualIP(cluster int) bool {
+	if ex.isElsewhere {
+		return false // the virtual IPs of clients outside the local cluster are unknown
+	}
+	d := ex.decision
+	if d.Routes[cluster].Reach != locality.ByTunnel || d.HasVirtualIP() {
+		return false
+	}
+
+	// While DNS sends the clients to clusters that need no tunnel, it passes over a standby too.
+	verdict := d.All.Verdicts[cluster]
+	isBypassed := d.bypassesTunnel() && verdict.Tier != locality.TierOut
+	return verdict.In || isBypassed
+}
+
+// ruleOut marks the cluster as not eligible, for the given reason.
+func (o *outcome) ruleOut(label, text string) {
+	o.Tier = locality.TierOut
+	o.setReason(label, text)
+}
+
+// setReason replaces the label and the text, each unless the new one is empty.
+func (o *outcome) setReason(label, text string) {
+	o.reasonLabel = cmp.Or(label, o.reasonLabel)
+	o.ruleText = cmp.Or(text, o.ruleText)
+}
+
+// ruleOf returns the text of a verdict's rule. It rewords the cases that package locality does not know about.
+func ruleOf(v locality.Verdict, c *locality.Candidate) string {
+	isPathDown := c.IsDown() && c.Health.Evidence == pathhealth.ByPath
+	isInferred := c.Health.IsDown || isPathDown // from other evidence than the gateway's own check
+	isAboutChecks := v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked
+
+	switch {
+	case c.Drained: // by Question.Without
+		return serving.Lost.String()
+	case c.Holds && c.Ready == 0 && v.In: // during a failover delay
+		return serving.Awaited.String()
+	case isInferred && v.Reason.FailsChecks() && v.In:
+		return c.Health.Evidence.Failure() + ", but no alternative"
+	case isInferred && v.Reason.FailsChecks():
+		return c.Health.Evidence.Failure()
+	case seemsLost(*c) && c.Health.KeepsTier && v.In:
+		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
+	case c.Reach == locality.ByTunnel && isAboutChecks:
+		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
+	}
+	return v.Rule()
+}
