@@ -38,6 +38,8 @@ type result struct {
 	visit              visit
 }
 
+func (r *result) passed() bool { return r.problem == "" }
+
 // checkAnyPath checks a target directly or, if it is a tunnel behind a relay, through that.
 func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Duration) result {
 	if t.Tunnel && p.cfg.Relayed != nil {
@@ -100,7 +102,7 @@ func CheckConnection(ctx context.Context, conn net.Conn, c discovery.ServerCheck
 	target := Target{Addr: at.Addr(), Port: at.Port(), Check: c.Check, Secure: c.Secure, Path: c.Path}
 
 	useConn := func(context.Context, netip.AddrPort) (net.Conn, error) { return conn, nil }
-	if r := check(ctx, useConn, target, timeout); r.problem != "" {
+	if r := check(ctx, useConn, target, timeout); !r.passed() {
 		return errors.New(r.problem)
 	}
 	return nil

@@ -9,18 +9,15 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
-// This file takes the due checks from the schedule, runs them and records their results. Prober.Run starts dispatch.
-//
-// The schedule knows when each probe is due, and applies the rate limits. dispatch only decides when to consult it:
-// it sleeps until nextBatch, or until a signal on rescheduled says that a check may be due sooner. Either way it
-// starts nothing before earliestBatch, so that due checks accumulate.
+// This file takes the due checks from the schedule, runs them and records their results. The schedule knows when each
+// probe is due, and applies the rate limits. Checks start in batches, because waking up costs more than a check.
 
-// Checks start in batches, because waking up costs more than a check.
-// At the full rate, a check is delayed by a hundredth of its period.
-const (
-	batchesPerPeriod = 100
-	maxBatchGap      = 50 * time.Millisecond
-)
+// batchTiming says when dispatch starts the next batch. The prober's lock guards the times.
+type batchTiming struct {
+	pausedUntil time.Time     // no batch starts before this, so that due checks accumulate
+	sleepsUntil time.Time     // when dispatch wakes up by itself
+	wakeUp      chan struct{} // wakes it sooner, because the schedule has changed
+}
 
 // job is one check. It has copies of what the check needs, so that it can run without the prober's lock.
 type job struct {
@@ -42,7 +39,7 @@ func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
-		case <-p.rescheduled:
+		case <-p.batches.wakeUp:
 		}
 
 		jobs, next := p.takeBatch(time.Now())
@@ -57,26 +54,42 @@ func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
 func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if now.Before(p.earliestBatch) {
-		p.nextBatch = p.earliestBatch
-		return nil, p.nextBatch
+
+	b := &p.batches
+	if now.Before(b.pausedUntil) {
+		b.sleepsUntil = b.pausedUntil
+		return nil, b.sleepsUntil
 	}
 
 	for _, probe := range p.schedule.Start(now) {
-		probe.group.awaitIfEarly(probe) // Decided waits for the probes of the first period
-		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: max(probe.timeout, p.health.Timeout)})
+		probe.group.recordCheckStart(probe)
+		timeout := max(probe.timeout, p.health.Timeout) // a slow tunnel has a longer timeout of its own
+		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: timeout})
 	}
 
-	// Rates.Total is the limit of checks per period. With fewer probes than that, the pause after a batch shrinks in
-	// proportion. It does not if the next check is overdue, which means that the rate limits are holding checks back.
-	gap := min(p.health.period()/batchesPerPeriod, maxBatchGap)
-	due := p.schedule.NextDue(now.Add(maxInterval))
-	if isWithinRates := due.After(now); isWithinRates {
-		gap = gap * time.Duration(min(p.probeCount, p.cfg.Rates.Total)) / time.Duration(p.cfg.Rates.Total)
+	nextDue := p.schedule.NextDue(now.Add(maxInterval)) // the argument is an upper bound
+	b.pausedUntil = now.Add(p.pauseAfterBatchLocked(now, nextDue))
+	b.sleepsUntil = laterOf(nextDue, b.pausedUntil)
+	return jobs, b.sleepsUntil
+}
+
+// The pause after a batch delays a check by at most a hundredth of its period.
+const (
+	batchesPerPeriod = 100
+	maxBatchPause    = 50 * time.Millisecond
+)
+
+// pauseAfterBatchLocked returns a pause that grows with the load. For example, a prober that uses a tenth of its rate
+// limit pauses for a tenth of the full time.
+func (p *Prober) pauseAfterBatchLocked(now, nextDue time.Time) time.Duration {
+	fullPause := min(p.health.period()/batchesPerPeriod, maxBatchPause)
+	if hasBacklog := !nextDue.After(now); hasBacklog { // the rate limits are holding due checks back
+		return fullPause
 	}
-	p.earliestBatch = now.Add(gap)
-	p.nextBatch = laterOf(due, p.earliestBatch)
-	return jobs, p.nextBatch
+
+	maxChecks := p.cfg.Rates.Total // in each period
+	checks := min(p.probeCount, maxChecks)
+	return fullPause * time.Duration(checks) / time.Duration(maxChecks)
 }
 
 func laterOf(a, b time.Time) time.Time {
@@ -96,14 +109,14 @@ func (p *Prober) runJob(ctx context.Context, j job) {
 		r.rtt = 0
 	}
 
-	if changed := p.finishJob(j, r); changed != nil {
-		p.changes.write(ctx, &p.cfg, j.target, changed)
+	if state, shouldLog := p.finishJob(j, r); shouldLog {
+		p.changeLog.write(ctx, &p.cfg, j.target, state)
 	}
 }
 
-// finishJob records a result and schedules the next check. It returns the new state of a target that has gone down or
-// come back, for the log, and otherwise nil.
-func (p *Prober) finishJob(j job, r result) *State {
+// finishJob records a result, schedules the next check, and returns the target's new state.
+// shouldLog is true if a gateway has gone down or come back.
+func (p *Prober) finishJob(j job, r result) (state *State, shouldLog bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -116,25 +129,22 @@ func (p *Prober) finishJob(j job, r result) *State {
 
 	outcome := probe.observe(r, j.began, p.health)
 	if j.target.Tunnel {
-		probe.adaptTimeout(r, time.Since(j.began), p.health)
+		probe.timeout = probe.nextTunnelTimeout(r, time.Since(j.began), p.health)
 	}
 	p.scheduleNextLocked(j, outcome)
 	if probe.turn.IsRemoved() { // the target was removed during its check
-		return nil
+		return probe.state, false
 	}
 
-	if r.problem == "" {
+	if r.passed() {
 		p.sharePassLocked(probe) // so that the other watcher replicas can postpone their check
 	}
-	if probe.group.recordChange(&before, probe) {
+	if mustPublishSooner := probe.group.recordChange(&before, probe); mustPublishSooner {
 		wake.Notify(p.refreshNeeded)
 	}
 
 	wasDown, isDown := before.state.Status == Down, probe.state.Status == Down
-	if isSample || wasDown == isDown {
-		return nil
-	}
-	return probe.state
+	return probe.state, !isSample && wasDown != isDown
 }
 
 // scheduleNextLocked sets the time of a target's next check, and wakes dispatch if that would sleep past it.
@@ -144,11 +154,11 @@ func (p *Prober) scheduleNextLocked(j job, outcome schedule.Outcome) {
 	case schedule.InDoubt: // the status may be about to change
 		due = j.began.Add(p.health.recheckInterval())
 	case schedule.Passed:
-		due = j.probe.dueAfterPass(p.health)
+		due = j.probe.dueAfterPass(p.health) // later than usual if another replica checks the target
 	}
 
 	j.probe.turn.Finish(outcome, due)
-	if due.Before(p.nextBatch) {
-		wake.Notify(p.rescheduled)
+	if due.Before(p.batches.sleepsUntil) {
+		wake.Notify(p.batches.wakeUp)
 	}
 }

@@ -2,9 +2,7 @@ package probe
 
 import (
 	"cmp"
-	"maps"
 	"math/rand/v2"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -12,36 +10,31 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 )
 
-// This file keeps the probes of one group. Their number is limited by memory, and their checks by the rates:
-//
-//	probesWanted     the targets, with one for each address of a host name
-//	len(probes)      those that fit into the group's share of the memory; the rest are never checked
-//	turns.Demand()   the checks that these can use in a period, given the limit for each address
-//	checksPerPeriod  the checks that they get, given the group's share of the rate
-//
-// For example, 20 ports of one gateway address are 20 probes with a demand of 8 (checksPerAddress). With 8 checks in a
-// period, the group "takes turns". With fewer, it is also "partial".
-
-// group has the targets of one cluster or, for local endpoints, of one service. A change costs work only in its own group. The prober's
-// lock guards it.
+// group has the targets of one cluster or, for local endpoints, of one service. A change costs work only in its own
+// group. The prober's lock guards it.
 type group struct {
-	name      string
-	wanted    targetList // what the caller wants checked, with host names still unresolved
-	hosts     hostsByName
-	heartbeat pathhealth.Heartbeat
-	isChanged bool // the probes are outdated, until reconcileLocked rebuilds them
+	name string
 
+	// What to check.
+	wanted     targetList       // from the caller, with host names still unresolved
+	hosts      map[string]*host // the addresses of those names
+	usesSpares bool             // more endpoints are sampled, because the usual few are silent
+
+	// The probes for these targets.
 	probes       []*targetProbe // in the order of Target.compare
-	probesWanted int            // how many probes there would be without a limit
-	usesSpares   bool           // more endpoints are sampled, because the usual few are silent
+	probesWanted int            // how many there would be without a limit
+	needsRebuild bool           // the targets have changed since the probes were made
 
-	turns           *schedule.Group[*targetProbe] // decides which probe is checked next
-	checksPerPeriod int                           // the group's share of the rate, up to what it can use
-	awaited         int                           // how many probes were marked as isAwaited, for isDecided
+	// When the probes are checked.
+	turns             *schedule.Group[*targetProbe] // decides which probe is next
+	checkQuota        int                           // how many checks the group gets in a period
+	firstPeriodProbes int                           // how many were started in the first period; Prober.Decided waits for them
 
+	// The group's part of the Snapshot.
+	heartbeat   pathhealth.Heartbeat // from gossip; it is judged together with the results
 	published   *groupSnapshot
 	publishedAt time.Time
-	pending     urgency // how soon published must be replaced
+	urgency     urgency // how soon published must be replaced
 }
 
 // wantedTarget is a target with its origin: the role that it has, and the service and owner that it comes from.
@@ -66,13 +59,6 @@ func listOf(targets []Target) (list targetList) {
 	return list
 }
 
-// takesTurns reports whether the group has more probes than it gets checks in a period.
-func (g *group) takesTurns() bool { return g.checksPerPeriod < len(g.probes) }
-
-// isPartial reports whether the group's share of the rate is too small for it. Unlike takesTurns, it ignores ports
-// that wait only because their address has more than checksPerAddress.
-func (g *group) isPartial() bool { return g.checksPerPeriod < g.turns.Demand() }
-
 // setProbes replaces the targets that are checked. Those that stay keep their state and their turn. The first checks of the others are
 // spread over a window.
 func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Duration) {
@@ -93,7 +79,7 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 			g.probes[i] = old[0]
 			old = old[1:]
 		} else {
-			g.probes[i] = &targetProbe{group: g, state: noState, observed: pathhealth.Observation{Addr: t.Addr.Unmap()}}
+			g.probes[i] = &targetProbe{group: g, state: uncheckedState, observed: pathhealth.Observation{Addr: t.Addr.Unmap()}}
 			added = append(added, g.probes[i])
 		}
 		g.probes[i].target = t.Target
@@ -104,21 +90,27 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	}
 
 	// The addresses of a service follow each other, so that a few turns visit all zones.
-	slices.SortStableFunc(added, byService)
+	slices.SortStableFunc(added, byCheckOrder)
 	for i, probe := range added {
 		probe.turn = g.turns.Add(probe, probe.place(), staggeredTime(now, window, i, len(added)))
 	}
 }
 
-// forgetResults drops all probes, because another cluster has taken the group's name. Host names become due for a
-// lookup, and keep only the addresses of their last one, until DNS returns others.
+// removeProbes stops all checks of the group.
+func (g *group) removeProbes() {
+	for _, probe := range g.probes {
+		probe.turn.Remove()
+	}
+	g.probes = nil
+}
+
+// forgetResults starts over, because the group's cluster was replaced by a new one with the same name.
 func (g *group) forgetResults() {
-	g.setProbes(nil, time.Now(), 0)
-	g.awaited = 0
+	g.removeProbes()
+	g.firstPeriodProbes = 0
 	for _, h := range g.hosts {
-		h.isInherited = true
-		h.due = time.Time{}
-		maps.DeleteFunc(h.returnedAt, func(a netip.Addr, _ time.Time) bool { return !slices.Contains(h.latest, a) })
+		h.addrs.markClusterReplaced()
+		h.lookup.includeInNextRound()
 	}
 }
 
@@ -134,40 +126,19 @@ func compareWanted(x, y wantedTarget) int {
 	return cmp.Or(x.compare(y.Target), compareBools(x.origin.Role == pathhealth.Gateway, y.origin.Role == pathhealth.Gateway))
 }
 
-func byService(x, y *targetProbe) int { return cmp.Compare(x.observed.Service, y.observed.Service) }
+func byCheckOrder(x, y *targetProbe) int { return cmp.Compare(x.observed.Service, y.observed.Service) }
 
 // place says which other targets a probe takes turns with: those in its lane. There is a lane for each role and
 // path (a kind of gateway in one IP family). The gateways that a cluster's operator configures have their own lanes,
 // because many services depend on each of their addresses.
 func (p *targetProbe) place() schedule.Place {
 	type lane struct {
-		path     pathhealth.Path
-		role     pathhealth.Role
-		isShared bool
+		path          pathhealth.Path
+		role          pathhealth.Role
+		isClusterWide bool
 	}
 	o := &p.observed
-	return schedule.Place{Lane: lane{o.Path(), o.Role, o.Owner == pathhealth.Operator}, Address: o.Addr, Owner: o.Owner}
-}
-
-// awaitIfEarly is called when a check starts. It marks the first checksPerPeriod probes to start as awaited. If the
-// group takes turns, isDecided waits only for these, because checking all may take many periods.
-func (g *group) awaitIfEarly(probe *targetProbe) {
-	if g.awaited < g.checksPerPeriod && !probe.isAwaited {
-		probe.isAwaited = true
-		g.awaited++
-	}
-}
-
-// isDecided reports whether all gateways are known to be up or down. If they take turns, those of the first period are enough.
-func (g *group) isDecided() bool {
-	takesTurns := g.takesTurns()
-	if takesTurns && g.awaited < g.checksPerPeriod {
-		return false
-	}
-	return !slices.ContainsFunc(g.probes, func(p *targetProbe) bool {
-		isNeeded := p.isGateway() && (p.isAwaited || !takesTurns)
-		return isNeeded && p.state.Status == Unknown
-	})
+	return schedule.Place{Lane: lane{o.Path(), o.Role, isClusterWide(o.Origin)}, Address: o.Addr, Owner: o.Owner}
 }
 
 // recordChange updates the group after a check, given the probe before and after it. It reports whether a snapshot is
@@ -180,17 +151,17 @@ func (g *group) recordChange(before, after *targetProbe) bool {
 
 	// The load balancer may have moved, so look its name up again. A secondary port may just be firewalled.
 	if h := g.hosts[after.target.Host]; h != nil && after.isFailing() && !after.target.Second {
-		h.due = time.Time{}
+		h.lookup.includeInNextRound()
 	}
 
 	// Rebuild the probes if the spares (further sampled endpoints) must be added or dropped.
 	// A probe gets a new state pointer only when its state changes.
 	hasSampleChanged := after.observed.Role == pathhealth.Endpoint && after.state != before.state
 	if hasSampleChanged && g.needsSpares() != g.usesSpares {
-		g.isChanged = true
+		g.needsRebuild = true
 	}
 
-	pendingBefore := g.pending
-	g.pending = max(pendingBefore, g.urgencyOf(before, after))
-	return g.pending > pendingBefore
+	urgencyBefore := g.urgency
+	g.urgency = max(urgencyBefore, g.urgencyOf(before, after))
+	return g.urgency > urgencyBefore
 }

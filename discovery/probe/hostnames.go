@@ -3,178 +3,86 @@ package probe
 import (
 	"context"
 	"errors"
-	"maps"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
-// This file keeps the addresses of gateways that have a host name. lookups.go decides when names are looked up.
+// A target may have a host name instead of an address, as the load balancers of AWS do. This file follows such a name
+// through its four steps:
 //
-// A name has three sets of addresses:
-//
-//	latest    those of the last lookup that found any
-//	recent    the latest, and earlier ones that have not expired; these become targets (expandTargets)
-//	servable  those that clients may get: the recent ones with a check result, or else the latest (servableAddrs)
+//  1. syncHostsLocked queues the name for lookups.
+//  2. recordLookupLocked stores the addresses that a lookup has found.
+//  3. resolvedTargets makes a target for each address, so that it is checked.
+//  4. addrsForClients selects the addresses that are published.
 
-const (
-	// maxNames limits the host names of a queue that are looked up.
-	maxNames = 1024
-	// maxRecent limits the addresses of a name. Clouds return at most eight at a time.
-	maxRecent = 32
-	// keepRecent is how long an address is kept after DNS last returned it. Large load balancers return a few
-	// addresses at a time, and accidentally deleted records are restored within minutes. But the address of a deleted
-	// load balancer may be reassigned.
-	keepRecent = 5 * time.Minute
-	// keepMoved applies instead if an answer has fewer than fullAnswer addresses and so must be complete: the name has
-	// moved, and the old address may be reassigned. It exceeds the TTL of names that rotate their addresses.
-	keepMoved = 30 * time.Second
-	// fullAnswer is the number of addresses from which an answer may be only a part of them.
-	fullAnswer = 8
-)
-
-// hostsByName has the host names of one cluster.
-type hostsByName map[string]*host
-
-// queue identifies host names that are looked up one after another. See [Target.Queue].
-type queue struct{ cluster, name string }
-
-// host is what is known of a host name.
+// host is what is known of a host name. The prober's lock guards it.
 type host struct {
-	latest        []netip.Addr             // the addresses that DNS returned last, sorted
-	returnedAt    map[netip.Addr]time.Time // when DNS last returned each recent address; all of these are checked
-	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
-	failed        bool                     // the last lookup found no address
-	isInherited   bool                     // latest dates from an earlier cluster with the same name
-	isShared      bool                     // many services use the name: it belongs to a tunnel or a gateway set
-
-	queue      queue
-	pace       pace // how fast its last lookup was
-	isInLookup bool
-	due        time.Time // when to look it up again; zero means in the next round of its queue
+	addrs            addrCache
+	lookup           lookupState // when the name is looked up next
+	lastLookupFailed bool        // it found no address
 }
 
-// syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each queue that has none.
-func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g *group) {
-	p.dequeueHostsLocked(g)
+// maxNamesPerQueue limits the host names that are looked up. A cluster usually has one queue.
+const maxNamesPerQueue = 1024
 
+// syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each new queue.
+// Names that stay keep their addresses.
+func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g *group) {
 	before := g.hosts
-	g.hosts = hostsByName{}
+	p.lookups.emptyQueuesOf(before)
+	g.hosts = map[string]*host{}
+
 	var nextStart time.Duration
 	for _, t := range g.wanted.targets {
 		if t.Addr.IsValid() || g.hosts[t.Host] != nil {
 			continue
 		}
-		q := queue{g.name, t.Queue}
-		queued, isRunning := p.queues[q]
-		if len(queued) >= maxNames {
+		q := queueID{g.name, t.Queue}
+		queued, hasGoroutine := p.lookups.names[q]
+		if len(queued) >= maxNamesPerQueue {
 			continue
 		}
 
 		h := before[t.Host]
 		if h == nil {
-			h = &host{returnedAt: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
+			h = &host{addrs: newAddrCache()}
 		}
-		h.queue = q
-		h.isShared = t.origin.Owner == pathhealth.Operator
+		h.lookup.queue = q
+		h.lookup.hasPriority = isClusterWide(t.origin)
 		g.hosts[t.Host] = h
-		p.queues[q] = append(queued, t.Host)
+		p.lookups.names[q] = append(queued, t.Host)
 
-		if !isRunning {
+		if !hasGoroutine {
 			wait := nextStart
-			nextStart += queueGap
-			running.Go(func() { p.resolveHosts(ctx, q, wait) })
+			nextStart += queueStartGap
+			running.Go(func() { p.runQueue(ctx, q, wait) })
 		}
 	}
 }
 
-// dequeueHostsLocked empties the queues of a group. Their goroutines end unless they are filled again.
-func (p *Prober) dequeueHostsLocked(g *group) {
-	for _, h := range g.hosts {
-		p.queues[h.queue] = nil
-	}
-}
-
-// findHostLocked returns a host name of a cluster, or nil.
-func (p *Prober) findHostLocked(cluster, name string) *host {
-	if g := p.groups[cluster]; g != nil {
-		return g.hosts[name]
-	}
-	return nil
-}
-
-// recordLookupLocked stores the result of a lookup.
+// recordLookupLocked stores the result of a lookup, and schedules the next one.
 func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err error) {
 	now := time.Now()
-	if unknown, isPartial := errors.AsType[*lookup.FamilyError](err); isPartial { // the IP family that failed keeps its last addresses
-		found = slices.Concat(found, lookup.OfFamily(h.latest, unknown.IsIPv6))
+
+	// If only the A or the AAAA query has failed, that IP family keeps its addresses.
+	if failed, isOneFamily := errors.AsType[*lookup.FamilyError](err); isOneFamily {
+		found = slices.Concat(found, lookup.OfFamily(h.addrs.latest, failed.IsIPv6))
 		err = nil
 	}
+	haveAddrsChanged := h.addrs.update(found, err, now, g.isAnyUp)
 
-	latestBefore := h.latest
-	recentBefore := len(h.returnedAt)
-	h.addAddresses(found, err, now)
-
-	// If the name has moved to addresses that work, its old ones expire sooner.
-	keep := keepRecent
-	isCompleteAnswer := len(found) > 0 && len(found) < fullAnswer
-	hasOlderAddresses := len(h.returnedAt) > len(h.latest)
-	if isCompleteAnswer && hasOlderAddresses && g.isAnyUp(h.latest) {
-		keep = keepMoved
-	}
-	h.expireAddresses(keep, now)
-
-	if failed := len(found) == 0; failed != h.failed {
-		h.failed = failed
-		p.republishLocked(g)
+	if failed := len(found) == 0; failed != h.lastLookupFailed {
+		h.lastLookupFailed = failed
+		p.requestPublishLocked(g)
 	}
 	p.scheduleLookupLocked(h, now)
-	if len(h.returnedAt) != recentBefore || !slices.Equal(h.latest, latestBefore) {
-		p.markChangedLocked(g)
-	}
-}
-
-// addAddresses stores the addresses that a lookup has found.
-func (h *host) addAddresses(found []netip.Addr, err error, now time.Time) {
-	before := h.latest
-	if len(found) > 0 {
-		h.latest = slices.Clone(found[:min(len(found), maxRecent)])
-		for i, a := range h.latest {
-			h.latest[i] = a.Unmap()
-		}
-		slices.SortFunc(h.latest, netip.Addr.Compare)
-		h.latest = slices.Compact(h.latest)
-	}
-
-	// Drop the addresses of the earlier cluster at once, because they may still pass their checks.
-	if h.isInherited && !slices.Equal(h.latest, before) {
-		h.isInherited = false
-		clear(h.returnedAt)
-	}
-	if len(h.returnedAt) > maxRecent {
-		clear(h.returnedAt)
-	}
-
-	// A lookup that got no answer renews the previous addresses. Only NXDOMAIN and NODATA let them expire.
-	isDenied := len(found) == 0 && lookup.IsAnswer(err)
-	if !isDenied {
-		h.lastNotDenied = now
-		for _, a := range h.latest {
-			h.returnedAt[a] = now
-		}
-	}
-}
-
-// expireAddresses drops the addresses that DNS has not returned within maxAge.
-func (h *host) expireAddresses(maxAge time.Duration, now time.Time) {
-	maps.DeleteFunc(h.returnedAt, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) >= maxAge })
-	if len(h.returnedAt) == 0 {
-		h.latest = nil
+	if haveAddrsChanged {
+		p.requestRebuildLocked(g)
 	}
 }
 
@@ -185,64 +93,52 @@ func (g *group) isAnyUp(addrs []netip.Addr) bool {
 	})
 }
 
-// recent returns the addresses that a name had lately, sorted.
-func (h *host) recent() []netip.Addr {
-	return slices.SortedFunc(maps.Keys(h.returnedAt), netip.Addr.Compare)
-}
-
-// expandTargets lists the targets that may be dialled, with one for each address of a host name. The first addresses
-// of all names come before any second address, so that a limit leaves every name some.
-func (n hostsByName) expandTargets(targets []wantedTarget, fit func(netip.Addr) bool) []wantedTarget {
-	var rounds [2 * maxRecent][]wantedTarget // rounds[i] has the i-th address of each name
-	add := func(round int, t wantedTarget) {
-		isRefused := t.PublicOnly && discovery.IsPrivate(t.Addr)
-		if t.Check != discovery.CheckNone && fit(t.Addr) && !isRefused {
-			rounds[round] = append(rounds[round], t)
+// resolvedTargets lists the targets to check, with one for each recent address of a host name. The first addresses of
+// all names come before any second address, so that every name keeps some if a limit cuts off the end of the list.
+func (g *group) resolvedTargets(mayDial func(netip.Addr) bool) []wantedTarget {
+	// byRank[i] has the i-th address of each name. A name may have maxAddrsPerName new addresses and as many old ones.
+	var byRank [2 * maxAddrsPerName][]wantedTarget
+	add := func(rank int, t wantedTarget) {
+		isExcluded := t.PublicOnly && discovery.IsPrivate(t.Addr)
+		if t.Check != discovery.CheckNone && mayDial(t.Addr) && !isExcluded {
+			byRank[rank] = append(byRank[rank], t)
 		}
 	}
 
-	for _, t := range targets {
+	for _, t := range g.wanted.targets {
 		if t.Addr.IsValid() {
 			add(0, t)
-		} else if h := n[t.Host]; h != nil {
-			for i, addr := range h.recent() {
+		} else if h := g.hosts[t.Host]; h != nil {
+			for i, addr := range h.addrs.recent() {
 				resolved := *t.Target
 				resolved.Addr = addr
 				add(i, wantedTarget{&resolved, t.origin})
 			}
 		}
 	}
-	return slices.Concat(rounds[:]...)
+	return slices.Concat(byRank[:]...)
 }
 
-// servableAddrs returns the addresses of each name that clients may get. It prefers those with a check result, so that
-// a dead load balancer does not return to the answers just because DNS lists other addresses for it. Without any
-// result it uses the latest lookup. Names that were never resolved are omitted.
-//
-// With byFamily, it does so for IPv4 and IPv6 separately: a family that is beyond the limits, or has no route, keeps its addresses.
-func (n hostsByName) servableAddrs(judged map[netip.Addr]bool, byFamily bool) discovery.GatewayHosts {
-	out := discovery.GatewayHosts{}
-	for name, h := range n {
-		addrs := slices.DeleteFunc(h.recent(), func(a netip.Addr) bool { return !judged[a] })
-		if len(addrs) == 0 {
-			addrs = h.latest
-		} else if byFamily {
-			addrs = appendMissingFamily(addrs, h.latest)
-		}
-
-		// A name that DNS has denied for keepRecent is listed as having no addresses.
-		if len(addrs) > 0 || time.Since(h.lastNotDenied) >= keepRecent {
-			out[name] = addrs
-		}
+// addrsForClients returns the addresses to publish for a host name. It prefers those that have been checked: unchecked
+// ones count as up, so a dead load balancer would return to the answers whenever DNS lists other addresses for it.
+func (p *Prober) addrsForClients(h *host, isChecked map[netip.Addr]bool) []netip.Addr {
+	addrs := slices.DeleteFunc(h.addrs.recent(), func(a netip.Addr) bool { return !isChecked[a] })
+	if len(addrs) == 0 {
+		return h.addrs.latest
 	}
-	return out
-}
+	if p.cfg.Purpose == purposeGateway {
+		return addrs
+	}
 
-// appendMissingFamily appends the candidates of an IP family that addrs lacks. addrs is sorted, and not empty.
-func appendMissingFamily(addrs, candidates []netip.Addr) []netip.Addr {
-	first, last := addrs[0], addrs[len(addrs)-1] // IPv4 sorts before IPv6
-	for _, a := range candidates {
-		if a.Is4() != first.Is4() && a.Is4() != last.Is4() {
+	// The visitors of a published host may use an IP family that this machine has not checked, so add that family.
+	hasIPv4 := slices.ContainsFunc(addrs, netip.Addr.Is4)
+	hasIPv6 := slices.ContainsFunc(addrs, netip.Addr.Is6)
+	for _, a := range h.addrs.latest {
+		hasFamily := hasIPv6
+		if a.Is4() {
+			hasFamily = hasIPv4
+		}
+		if !hasFamily {
 			addrs = append(addrs, a)
 		}
 	}

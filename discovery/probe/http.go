@@ -49,7 +49,7 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	if err != nil {
 		if mayNeedCertificate && ctx.Err() == nil {
 			// If it is unclear whether the missing certificate caused the error, completeVisit retries with TLS 1.2.
-			r.visit.needsCertificate, r.visit.isInDoubt = client.isRefusal(err)
+			r.visit.needsCertificate, r.visit.needsTLS12Retry = client.isRefusal(err)
 		}
 		if !r.visit.needsCertificate {
 			return describeFailure(ctx, "http", err)

@@ -53,7 +53,7 @@ func stateAfter(t *testing.T, cfg Config, target Target, timeout time.Duration) 
 	p, err := New(cfg)
 	require.NoError(t, err)
 
-	probe := targetProbe{state: noState}
+	probe := targetProbe{state: uncheckedState}
 	probe.observed.Origin = noOrigin
 	probe.observe(p.checkAnyPath(t.Context(), target, timeout), time.Now(), DefaultHealth())
 

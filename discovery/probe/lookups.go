@@ -2,6 +2,7 @@ package probe
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -11,106 +12,130 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
-// This file decides when host names are looked up. hostnames.go keeps the results.
-//
-// Each name belongs to a queue, usually one for each cluster. A goroutine goes through the queue in rounds.
-// New, quick and slow names (the three "paces") have separate rounds. Within a round, three things delay a lookup:
-//
-//   - host.due: the round skips the name until then. This spreads out the repeats if there are many names.
-//   - Prober.lookupLimiter: the round waits for this rate limit, which all queues share.
-//   - The previous lookup: the round waits for pauseAfterName, and then until that lookup has ended or has got one of
-//     the maxOverlapping slots to go on in the background.
+// This file decides when host names are looked up. Each name belongs to a queue, usually one for each cluster, and a
+// goroutine goes through each queue again and again. One such pass is a round.
+
+// lookupQueues has the host names to look up, and the limits that apply to all queues together.
+type lookupQueues struct {
+	names map[queueID][]string // a key exists while its goroutine runs; guarded by Prober.mu
+
+	limiter         *rate.Limiter
+	backgroundSlots [nameClasses]chan struct{} // semaphores for the lookups that a round no longer waits for
+	log             *slog.Logger               // omits repeated messages
+}
+
+// queueID identifies a queue by [Target.Cluster] and [Target.Queue].
+type queueID struct{ cluster, name string }
+
+// lookupState says which round looks up a host name next.
+type lookupState struct {
+	queue     queueID
+	class     nameClass
+	notBefore time.Time // rounds skip the name until then
+	isRunning bool
+
+	// hasPriority is set for the few names on which many services depend, such as that of a tunnel.
+	// They are looked up in every round, and never count as slow.
+	hasPriority bool
+}
+
+// nameClass sorts names by how long their last lookup took. Each class has its own rounds, so that lookups that hang
+// do not delay the quick ones.
+type nameClass int
 
 const (
-	// The names of a queue are looked up one after another, with a pause after each and after all. The machine's name server
-	// caches by TTL, so new addresses are seen soon after the TTL ends.
-	pauseAfterName = 30 * time.Millisecond
-	pauseAfterAll  = 5 * time.Second
-	// queueGap separates the starts of a cluster's queues, so that a thousand of them do not overflow the name server's socket.
-	queueGap = 2 * time.Millisecond
-	// repeatsPerSecond limits how often names that resolve are looked up again. Each lookup is two queries.
-	repeatsPerSecond = 50
-	// maxRepeatRound limits the mean time between two lookups of a name, even above repeatsPerSecond, because its old
-	// address may accept connections for a new owner. It also lets an address, which expires after keepRecent,
-	// outlast one wrong NXDOMAIN.
-	maxRepeatRound = 2 * time.Minute
-	// lookupsPerSecond limits all lookups, including those of new and failing names.
-	// AWS's resolver takes 1,024 packets a second from a node.
+	newNames nameClass = iota // not looked up yet
+	quickNames
+	slowNames
+	nameClasses // the number of classes
+)
+
+const (
+	// pauseAfterName and pauseAfterRound set the pace of a queue. The machine's name server caches by TTL, so new
+	// addresses are seen soon after the TTL ends.
+	pauseAfterName  = 30 * time.Millisecond
+	pauseAfterRound = 5 * time.Second
+	// queueStartGap separates the starts of a cluster's queues, so that a thousand do not overflow the name server's socket.
+	queueStartGap = 2 * time.Millisecond
+	// lookupsPerSecond limits all lookups. AWS's resolver takes 1,024 packets a second from a node.
 	lookupsPerSecond = 400
 	// slowAfter is the shortest timeout that resolv.conf can set, so a slower lookup has probably lost a query.
 	slowAfter = time.Second
-	// maxOverlapping limits, for each pace, the lookups that still run after their round has moved on to the next name.
-	// A cluster's CoreDNS forwards 1,000 queries at once.
-	maxOverlapping = 64
+	// maxBackgroundLookups applies to each class. A cluster's CoreDNS forwards 1,000 queries at once.
+	maxBackgroundLookups = 64
 )
 
-// pace is how fast a name's last lookup was. Each pace has its own rounds, so new and slow names never delay the others.
-type pace int
-
-const (
-	paceUnknown pace = iota // not looked up yet
-	paceQuick
-	paceSlow
-	paceCount
-)
-
-// ResolveFunc finds all addresses of a host name. It must give up when ctx ends. For a name without addresses it returns no
-// error, or a *net.DNSError with IsNotFound. Other errors mean that the addresses are unknown.
-type ResolveFunc func(ctx context.Context, host string) ([]netip.Addr, error)
-
-// resolveSystem queries the system resolver, without search domains.
-func resolveSystem(ctx context.Context, host string) ([]netip.Addr, error) {
-	return lookup.Absolute(ctx, net.DefaultResolver.LookupNetIP, host)
+func newLookupQueues(cfg *Config) lookupQueues {
+	l := lookupQueues{
+		names:   map[queueID][]string{},
+		limiter: rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10),
+		log:     lognews.Logger(cfg.Logger),
+	}
+	if cfg.Purpose != purposeGateway { // published hosts have few names
+		l.limiter = rate.NewLimiter(rate.Inf, 0)
+	}
+	for class := range l.backgroundSlots {
+		l.backgroundSlots[class] = make(chan struct{}, maxBackgroundLookups)
+	}
+	return l
 }
 
-// resolveHosts resolves the host names of a queue in rounds, starting after wait, until it has none left.
-func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) {
+// emptyQueuesOf empties the queues of a group's host names. Their goroutines end unless they are filled again.
+func (l *lookupQueues) emptyQueuesOf(hosts map[string]*host) {
+	for _, h := range hosts {
+		l.names[h.lookup.queue] = nil
+	}
+}
+
+// runQueue resolves the host names of a queue in rounds, starting after wait, until it has none left.
+func (p *Prober) runQueue(ctx context.Context, q queueID, wait time.Duration) {
 	var running sync.WaitGroup
 	defer running.Wait()
 
-	var isInRound [paceCount]atomic.Bool
-	for ; backoff.Sleep(ctx, wait); wait = pauseAfterAll {
+	var isRoundRunning [nameClasses]atomic.Bool
+	for ; backoff.Sleep(ctx, wait); wait = pauseAfterRound {
 		p.mu.Lock()
-		hosts := p.queues[q]
-		if len(hosts) == 0 {
-			delete(p.queues, q)
+		names := p.lookups.names[q]
+		if len(names) == 0 {
+			delete(p.lookups.names, q)
 			p.mu.Unlock()
 			return
 		}
 		p.mu.Unlock()
 
-		// The rounds of new and of slow names run in the background, at most one of each.
-		for _, background := range []pace{paceUnknown, paceSlow} {
-			if isInRound[background].CompareAndSwap(false, true) {
+		// The rounds of new and of slow names may take long, so each has a goroutine. At most one of each runs.
+		for _, class := range []nameClass{newNames, slowNames} {
+			if isRoundRunning[class].CompareAndSwap(false, true) {
 				running.Go(func() {
-					p.resolveRound(ctx, &running, round{q, background, hosts})
-					isInRound[background].Store(false)
+					p.runRound(ctx, &running, round{q, class, names})
+					isRoundRunning[class].Store(false)
 				})
 			}
 		}
-		p.resolveRound(ctx, &running, round{q, paceQuick, hosts})
+		p.runRound(ctx, &running, round{q, quickNames, names})
 	}
 }
 
-// round is one pass over the names of a queue that have one pace.
+// round is one pass over a queue, which looks up the names of one class.
 type round struct {
-	queue queue
-	pace  pace
-	hosts []string // all names of the queue; claimLookup skips those with another pace
+	queue queueID
+	class nameClass
+	names []string // all names of the queue, of any class
 }
 
-// resolveRound starts the lookups of a round that are due.
-func (p *Prober) resolveRound(ctx context.Context, running *sync.WaitGroup, r round) {
-	for _, name := range r.hosts {
+// runRound starts the lookups of a round that are due.
+func (p *Prober) runRound(ctx context.Context, running *sync.WaitGroup, r round) {
+	for _, name := range r.names {
 		h := p.claimLookup(r, name)
 		if h == nil {
 			continue
 		}
-		if !backoff.Sleep(ctx, p.lookupLimiter.Reserve().Delay()) {
+		if !backoff.Sleep(ctx, p.lookups.limiter.Reserve().Delay()) {
 			return
 		}
 
@@ -125,10 +150,10 @@ func (p *Prober) resolveRound(ctx context.Context, running *sync.WaitGroup, r ro
 		// other queues hold all slots.
 		select {
 		case <-done:
-		case p.overlapping[r.pace] <- struct{}{}:
+		case p.lookups.backgroundSlots[r.class] <- struct{}{}:
 			running.Go(func() {
 				<-done
-				<-p.overlapping[r.pace]
+				<-p.lookups.backgroundSlots[r.class]
 			})
 		}
 	}
@@ -141,11 +166,11 @@ func (p *Prober) claimLookup(r round, name string) *host {
 	defer p.mu.Unlock()
 
 	h := p.findHostLocked(r.queue.cluster, name)
-	isInRound := h != nil && h.queue == r.queue && h.pace == r.pace
-	if !isInRound || h.isInLookup || h.due.After(time.Now()) {
+	isInRound := h != nil && h.lookup.queue == r.queue && h.lookup.class == r.class
+	if !isInRound || h.lookup.isRunning || h.lookup.notBefore.After(time.Now()) {
 		return nil
 	}
-	h.isInLookup = true
+	h.lookup.isRunning = true
 	return h
 }
 
@@ -159,15 +184,15 @@ func (p *Prober) lookUp(ctx context.Context, cluster, name string, h *host) {
 		return
 	}
 	if len(found) == 0 {
-		p.lookupLog.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
+		p.lookups.log.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h.isInLookup = false
-	h.pace = paceQuick
-	if time.Since(began) >= slowAfter && !h.isShared { // shared names are few, and many services depend on each
-		h.pace = paceSlow
+	h.lookup.isRunning = false
+	h.lookup.class = quickNames
+	if time.Since(began) >= slowAfter && !h.lookup.hasPriority {
+		h.lookup.class = slowNames
 	}
 
 	if p.findHostLocked(cluster, name) == h { // it may have been removed during the lookup
@@ -175,33 +200,43 @@ func (p *Prober) lookUp(ctx context.Context, cluster, name string, h *host) {
 	}
 }
 
-func newOverlapLimits() (limits [paceCount]chan struct{}) {
-	for i := range limits {
-		limits[i] = make(chan struct{}, maxOverlapping)
+// findHostLocked returns a host name of a cluster, or nil.
+func (p *Prober) findHostLocked(cluster, name string) *host {
+	if g := p.groups[cluster]; g != nil {
+		return g.hosts[name]
 	}
-	return limits
+	return nil
 }
 
-// newLookupLimiter limits only gateways. Published hosts have few names, and rules of their own.
-func newLookupLimiter(purpose string) *rate.Limiter {
-	if purpose != purposeGateway {
-		return rate.NewLimiter(rate.Inf, 0)
-	}
-	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
-}
+const (
+	// repeatsPerSecond limits how often names with stable addresses are looked up again. Each lookup is two queries.
+	repeatsPerSecond = 50
+	// maxRepeatInterval takes precedence over that, because an outdated address may accept connections for a new owner.
+	// It is short enough that a cached address outlasts one wrong NXDOMAIN.
+	maxRepeatInterval = 2 * time.Minute
+)
 
-// scheduleLookupLocked sets when a name is looked up again: in the next round or, if there are many names, after the
-// time that all names take at repeatsPerSecond, ±50 %. For 1,000 names, that is 10 to 30 s.
-//
-// A name is moving if its latest answer lacks some of its recent addresses (returnedAt). An answer with fullAnswer
-// addresses or more does not show that, because large load balancers return only some of theirs at a time.
+// scheduleLookupLocked sets when a name is looked up again. That is normally in the next round. If there are many names,
+// those with stable addresses wait longer: with 1,000 names, for 10 to 30 s.
 func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
-	h.due = time.Time{}
+	isStable := !h.lastLookupFailed && !h.addrs.isMoving()
+	maySkipRounds := isStable && !h.lookup.hasPriority && p.cfg.Purpose == purposeGateway
+	interval := min(time.Duration(p.hostCount)*time.Second/repeatsPerSecond, maxRepeatInterval)
 
-	isMoving := len(h.returnedAt) != len(h.latest) && len(h.latest) < fullAnswer // old addresses have yet to expire
-	needsEveryRound := h.failed || isMoving || h.isShared || p.cfg.Purpose != purposeGateway
-	interval := min(time.Duration(p.hostCount)*time.Second/repeatsPerSecond, maxRepeatRound)
-	if !needsEveryRound && interval > pauseAfterAll {
-		h.due = now.Add(interval/2 + rand.N(interval)) // the jitter spreads the names over the rounds
+	if maySkipRounds && interval > pauseAfterRound {
+		h.lookup.notBefore = now.Add(interval/2 + rand.N(interval)) // the jitter spreads the names over the rounds
+	} else {
+		h.lookup.includeInNextRound()
 	}
+}
+
+func (s *lookupState) includeInNextRound() { s.notBefore = time.Time{} }
+
+// ResolveFunc finds all addresses of a host name. It must give up when ctx ends. For a name without addresses it returns no
+// error, or a *net.DNSError with IsNotFound. Other errors mean that the addresses are unknown.
+type ResolveFunc func(ctx context.Context, host string) ([]netip.Addr, error)
+
+// resolveSystem queries the system resolver, without search domains.
+func resolveSystem(ctx context.Context, host string) ([]netip.Addr, error) {
+	return lookup.Absolute(ctx, net.DefaultResolver.LookupNetIP, host)
 }

@@ -13,13 +13,13 @@
 //
 // Start at [Prober.Run]. A target passes through these files:
 //
-//	table.go, targets.go, sample.go  find what to check in each cluster
-//	lookups.go, hostnames.go         resolve host names
-//	reconcile.go, group.go           give each target a probe, and a place in package schedule
-//	dispatch.go, check.go            run the checks that are due
-//	target_probe.go                  decides whether one target is up or down
-//	urgency.go, publish.go           publish a [Snapshot], with the verdicts of package pathhealth
-//	states.go                        condenses it for the agents
+//	table.go, targets.go, ports.go, sample.go  find what to check in each cluster
+//	hostnames.go, lookups.go, addrcache.go     resolve host names
+//	reconcile.go, quotas.go, group.go          give each target a probe, and a place in package schedule
+//	dispatch.go, check.go                      run the checks that are due
+//	target_probe.go, inference.go              decide whether a target is up or down
+//	urgency.go, publish.go                     publish a [Snapshot]
+//	states.go                                  condenses it for the agents
 //
 // tunnel.go, visit.go and endpoints.go add what only tunnels, published hosts and local endpoints need.
 //
@@ -38,24 +38,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/time/rate"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (
-	// checksPerAddress limits the checks of a gateway's address in each interval. Every watcher of the clusterset runs them, so a hostile
-	// record can direct at most 1,600 connections a second at a third party, with 500 clusters of two watchers and a 5 s interval.
-	checksPerAddress = 8
-	// maxTracked limits the probes of all groups. Each needs about 700 bytes.
-	maxTracked = 1 << 17
-	// maxTrackedPerGroup limits the probes of one cluster. It has up to 2,768 node ports, each with at most 8 targets.
-	maxTrackedPerGroup = 1 << 15
-
 	// publishInterval is the minimum time between snapshots. It batches changes, since a failing cluster takes all its
 	// gateways with it.
 	publishInterval = 100 * time.Millisecond
@@ -112,43 +102,33 @@ func (c Config) withDefaults() Config {
 
 // Prober checks targets while Run runs. All methods are safe for concurrent use.
 //
-// Three loops share the groups, each with its own timer:
+// Three loops work on the groups, each with its own timer:
 //
-//   - dispatch starts the checks that are due. A result that changes something marks its group as pending.
-//   - resolveHosts, one for each queue of host names, looks them up. New addresses mark the group as changed and
-//     pending, as new targets do.
-//   - Run rebuilds the probes of changed groups, and publishes the pending ones in a new Snapshot.
+//   - dispatch starts the checks that are due.
+//   - runQueue, one for each queue of host names, looks them up.
+//   - Run rebuilds the probes of groups with new targets or addresses, and publishes new results in a Snapshot.
 type Prober struct {
-	cfg     Config
-	current atomic.Pointer[Snapshot]
-	changes changeLog
-
+	cfg           Config
+	current       atomic.Pointer[Snapshot]
+	changeLog     changeLog
 	refreshNeeded chan struct{} // wakes Run when a group has changed
-	rescheduled   chan struct{} // wakes dispatch when a check may be due before nextBatch
-
-	lookupLog     *slog.Logger // omits repeated messages
-	lookupLimiter *rate.Limiter
-	overlapping   [paceCount]chan struct{} // semaphores for the background lookups of new, quick and slow names
 
 	tableMu sync.Mutex               // taken before mu; lets SetTable read the table without holding mu
 	inputs  map[string]clusterInputs // by cluster, as of the last SetTable; guarded by tableMu
 
-	mu              sync.Mutex // guards all below
+	mu              sync.Mutex // guards all that changes below
 	health          Health
 	groups          map[string]*group // by Target.Cluster
 	hasRemovedGroup bool              // a group was removed since the last snapshot
 	isAllDecided    bool              // see Decided
 	probeCount      int               // in all groups
 	hostCount       int               // host names in all groups
-	maxPerGroup     int               // how many probes each group may have: its share of the memory
+	probeQuota      int               // how many probes each group may have
 
-	schedule      *schedule.Schedule[*targetProbe]
-	earliestBatch time.Time // dispatch starts no check before this, even if it is woken
-	nextBatch     time.Time // when dispatch wakes up by itself
-
-	byID   map[uint64]*targetProbe // the probes that share results with other replicas; nil until Trust needs it
-	passed []uint64                // IDs of targets that have passed, to send to the other replicas
-	queues map[queue][]string      // the host names of each queue; a key exists while its goroutine runs
+	schedule *schedule.Schedule[*targetProbe]
+	batches  batchTiming
+	lookups  lookupQueues
+	replicas replicaExchange
 }
 
 // New makes a prober without targets. It starts nothing.
@@ -161,16 +141,13 @@ func New(cfg Config) (*Prober, error) {
 	p := &Prober{
 		cfg:           cfg,
 		refreshNeeded: make(chan struct{}, 1),
-		rescheduled:   make(chan struct{}, 1),
-		lookupLog:     lognews.Logger(cfg.Logger),
-		lookupLimiter: newLookupLimiter(cfg.Purpose),
-		overlapping:   newOverlapLimits(),
 		inputs:        map[string]clusterInputs{},
 		health:        cfg.Health,
 		groups:        map[string]*group{},
 		isAllDecided:  true,
 		schedule:      schedule.New[*targetProbe](cfg.Rates, cfg.Health.period()),
-		queues:        map[queue][]string{},
+		batches:       batchTiming{wakeUp: make(chan struct{}, 1)},
+		lookups:       newLookupQueues(&cfg),
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 
@@ -235,7 +212,7 @@ func (p *Prober) ForgetResults(cluster string) {
 
 	g.forgetResults()
 	p.publishLocked(time.Now(), []*group{g})
-	p.markChangedLocked(g)
+	p.requestRebuildLocked(g)
 }
 
 // Health returns the current check settings.
@@ -263,20 +240,12 @@ func (p *Prober) SetHealth(h Health) error {
 
 	// The next checks were planned with the old interval, so plan them again.
 	for _, g := range p.groups {
-		for i, probe := range slices.SortedStableFunc(slices.Values(g.probes), byService) {
+		for i, probe := range slices.SortedStableFunc(slices.Values(g.probes), byCheckOrder) {
 			probe.timeout = 0
 			probe.postponedUntil = time.Time{}
 			probe.turn.Reschedule(staggeredTime(time.Now(), p.startWindow(p.probeCount), i, len(g.probes)))
 		}
-		p.markChangedLocked(g)
+		p.requestRebuildLocked(g)
 	}
 	return nil
-}
-
-// Decided reports whether every target is known to be up or down, and every host name is resolved. If so, the next call
-// of Snapshot has these results. Where targets take turns, only those of the first period count.
-func (p *Prober) Decided() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.isAllDecided
 }

@@ -11,31 +11,26 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// This file turns the probes of each group into a Snapshot. Package pathhealth judges their results together, and may
-// "condemn" a gateway: infer that it is down, because the rest of its address or its path has stopped replying.
-// A path is all gateways of one kind and IP family in a cluster.
-//
-// A status belongs to one target. A judgement is all that pathhealth concludes about a group, and the verdict is the
-// part of it that agents get. Condemning changes only the published state: the probe keeps its own.
+// This file turns the probes of each group into a Snapshot.
 
 // groupSnapshot is one group's part of a Snapshot. It is immutable.
 type groupSnapshot struct {
-	results    []sharedResult // in the order of Target.compare, without samples
+	results    []resultRef // in the order of Target.compare, without samples
 	hosts      discovery.GatewayHosts
 	unresolved []string // host names without an address, sorted
 	isDecided  bool     // the first results are in: see Prober.Decided
 
 	// What agents get.
 	states  map[discovery.GatewayAddress]discovery.GatewayState
-	verdict *pathhealth.Verdict
+	verdict *pathhealth.Verdict // the health of the cluster as a whole, by kind of gateway
 
 	coverage pathhealth.Coverage
 	// condemned is the state that all condemned targets share. It is nil if there are none.
 	condemned *State
 }
 
-// sharedResult is a Result that points to a probe's target and state, instead of copying them.
-type sharedResult struct {
+// resultRef is a Result that points to a probe's target and state, instead of copying them.
+type resultRef struct {
 	target *Target
 	state  *State
 }
@@ -49,13 +44,13 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 	for _, g := range due {
 		g.published = p.snapshotOf(g, now)
 		g.publishedAt = now
-		g.pending = upToDate
+		g.urgency = upToDate
 	}
 
 	p.isAllDecided = true
 	for _, g := range p.groups {
-		p.isAllDecided = p.isAllDecided && g.published.isDecided && !g.isChanged
-		isPending = isPending || g.pending != upToDate
+		p.isAllDecided = p.isAllDecided && g.published.isDecided && !g.needsRebuild
+		isPending = isPending || g.urgency != upToDate
 	}
 	if len(due) == 0 && !p.hasRemovedGroup {
 		return isPending
@@ -80,23 +75,24 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	judgement := g.judge(p.health, now)
 	gateways := slices.DeleteFunc(slices.Clone(g.probes), func(probe *targetProbe) bool { return !probe.isGateway() })
 
-	s := &groupSnapshot{results: make([]sharedResult, len(gateways))}
+	s := &groupSnapshot{results: make([]resultRef, len(gateways))}
 	for i, probe := range gateways {
 		probe.applyJudgement(&judgement)
 		if probe.isCondemned && s.condemned == nil {
+			// Reuse the state of the last snapshot, so that Since stays the same.
 			s.condemned = cmp.Or(g.published.condemned, &State{Status: Down, Since: now, Silent: true, Error: condemnedError})
 		}
-		s.results[i] = sharedResult{probe.target, s.stateOf(probe)}
+		s.results[i] = resultRef{probe.target, s.stateOf(probe)}
 	}
 
-	byFamily := p.cfg.Purpose != purposeGateway
-	s.setHosts(g, byFamily)
-	s.isDecided = g.isDecided() && len(s.hosts) == len(g.hosts)
+	s.hosts, s.unresolved = p.hostsOf(g, s.results)
+	areAllNamesKnown := len(s.hosts) == len(g.hosts)
+	s.isDecided = g.isDecided() && areAllNamesKnown
 
 	s.verdict = new(judgement.Verdict)
-	s.verdict.IsPartial = g.isPartial()
+	s.verdict.IsPartial = g.exceedsCheckQuota()
 	s.verdict.IsFirstRound = g.isInFirstRound(s)
-	s.setStates(gateways, g.checksPerPeriod)
+	s.setStates(gateways, g.checkQuota)
 	s.reuseUnchanged(g.published)
 
 	s.coverage = p.coverageOf(g, s.results)
@@ -105,97 +101,45 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 }
 
 // coverageOf says, for reports, how many of a group's targets are down or never checked, and how late a failure is noticed.
-func (p *Prober) coverageOf(g *group, results []sharedResult) pathhealth.Coverage {
-	coverage := pathhealth.Coverage{Omitted: g.wanted.omitted + max(g.probesWanted-p.maxPerGroup, 0)}
+func (p *Prober) coverageOf(g *group, results []resultRef) pathhealth.Coverage {
+	coverage := pathhealth.Coverage{Omitted: g.wanted.omitted + max(g.probesWanted-p.probeQuota, 0)}
 	for _, r := range results {
 		if r.state.Status == Down {
 			coverage.Down++
 		}
 	}
 	if g.takesTurns() {
-		coverage.SlowestNotice = p.health.lateDetectionTime(g.turns.Round(g.checksPerPeriod))
+		coverage.SlowestNotice = p.health.lateDetectionTime(g.turns.Round(g.checkQuota))
 	}
 	return coverage
 }
 
-// condemnedError is the State.Error of a target that is down without failed checks of its own.
-const condemnedError = "inferred: the other checks of its address or its path get no reply"
-
-// judge has package pathhealth decide which of the group's paths and addresses work.
-func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
-	in := pathhealth.Input{
-		Observations: make([]*pathhealth.Observation, len(g.probes)),
-		Heartbeat:    g.heartbeat,
-		Period:       h.period(),
-		Notice:       h.FirstVerdict(),
-		Now:          now,
-		TakesTurns:   g.takesTurns(),
-	}
-	for i, probe := range g.probes {
-		in.Observations[i] = &probe.observed
-	}
-
-	judgement := pathhealth.Judge(in)
-	judgement.Inherit(g.published.verdict)
-	return judgement
-}
-
-// applyJudgement updates a gateway with what has been concluded about its address and its path.
-func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
-	since, isLost := j.LostAddresses[p.observed.Addr]
-
-	// When a node comes back, so do the ports that failed with it. At a crowded address, which has more ports than
-	// checks in a period, their own next checks may be many minutes away.
-	hasAddressReturned := p.fellWithAddress && !isLost
-	if hasAddressReturned && p.observed.IsSilent && p.turn.IsCrowded() {
-		p.forgetFailure()
-	}
-
-	// A port that was silent before its address was lost has a fault of its own, which outlasts that of the address.
-	p.fellWithAddress = isLost && p.silences > 0 && p.observed.SilentSince.After(since)
-	p.isCondemned = j.Condemns(&p.observed)
-}
-
-// stateOf returns the state to publish for a probe: its own, unless it is only inferred to be down.
-func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
-	if probe.isCondemned && probe.state.Status != Down {
-		return s.condemned
-	}
-	return probe.state
-}
-
-// isInFirstRound reports whether some target or host name still awaits its first result. Once the first round is over,
-// new targets do not restart it. Unlike isDecided, it waits for samples too, and for all probes that take turns.
-func (g *group) isInFirstRound(next *groupSnapshot) bool {
-	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
-		return false
-	}
-	isPending := func(p *targetProbe) bool { return p.state.Status == Unknown && !p.state.Impossible() }
-	return len(next.hosts)+len(next.unresolved) < len(g.hosts) || slices.ContainsFunc(g.probes, isPending)
-}
-
-// setHosts adds the addresses of the group's host names, preferring those with a check result. With byFamily, an IP
-// family without any result keeps its addresses too.
-func (s *groupSnapshot) setHosts(g *group, byFamily bool) {
+// hostsOf returns the addresses to publish for a group's host names, and the names that have failed to resolve.
+func (p *Prober) hostsOf(g *group, results []resultRef) (hosts discovery.GatewayHosts, unresolved []string) {
 	if len(g.hosts) == 0 {
-		return
+		return nil, nil
 	}
 
-	isJudged := map[netip.Addr]bool{}
-	isPartial := g.isPartial()
-	for _, r := range s.results {
-		if r.state.Status != Unknown || isPartial { // with too few checks for all, unchecked addresses count too
-			isJudged[r.target.Addr] = true
+	countsAsChecked := map[netip.Addr]bool{}
+	isTooLargeToWait := g.exceedsCheckQuota() // checking all addresses would take several periods
+	for _, r := range results {
+		if r.state.Status != Unknown || isTooLargeToWait {
+			countsAsChecked[r.target.Addr] = true
 		}
 	}
-	s.hosts = g.hosts.servableAddrs(isJudged, byFamily)
 
+	hosts = discovery.GatewayHosts{}
 	for name, h := range g.hosts {
-		if h.failed && len(s.hosts[name]) == 0 {
-			s.unresolved = append(s.unresolved, name)
+		addrs := p.addrsForClients(h, countsAsChecked)
+		if len(addrs) > 0 || h.addrs.isNameDeleted() { // otherwise its addresses are not known yet
+			hosts[name] = addrs
+		}
+		if len(addrs) == 0 && h.lastLookupFailed {
+			unresolved = append(unresolved, name)
 		}
 	}
-	slices.Sort(s.unresolved)
+	slices.Sort(unresolved)
+	return hosts, unresolved
 }
 
 // reuseUnchanged shares what has not changed with the snapshot before, so that readers can tell by the pointers.

@@ -98,6 +98,15 @@ func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role) wante
 	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator}}
 }
 
+// dropUnneededSamples removes the spares from a group's targets unless it needs them now, and records that choice.
+func (g *group) dropUnneededSamples(targets []wantedTarget) []wantedTarget {
+	g.usesSpares = g.needsSpares()
+	if g.usesSpares {
+		return targets
+	}
+	return slices.DeleteFunc(targets, func(t wantedTarget) bool { return t.origin.Role == pathhealth.SpareEndpoint })
+}
+
 // needsSpares reports whether, of the few endpoints that are always checked, some are silent and none replies.
 func (g *group) needsSpares() bool {
 	isAnySilent := false

@@ -101,7 +101,7 @@ func (s *Snapshot) Verdict(cluster string) (*pathhealth.Verdict, pathhealth.Cove
 func (s *Snapshot) Outdated() <-chan struct{} { return s.outdated }
 
 // State is what is known of a target that has an address.
-func (s *Snapshot) State(t Target) State { return *cmp.Or(s.find(t), noState) }
+func (s *Snapshot) State(t Target) State { return *cmp.Or(s.find(t), uncheckedState) }
 
 // Has reports whether a target that has an address is checked. One beyond the limits is not.
 func (s *Snapshot) Has(t Target) bool { return s.find(t) != nil }
@@ -115,9 +115,9 @@ func (s *Snapshot) Addresses(cluster, host string) (all []netip.Addr, isKnown bo
 
 // Cluster returns the results of a cluster's targets, in a stable order.
 func (s *Snapshot) Cluster(name string) []Result {
-	shared := s.group(name).results
-	results := slices.Grow([]Result(nil), len(shared))
-	for _, r := range shared {
+	refs := s.group(name).results
+	results := slices.Grow([]Result(nil), len(refs))
+	for _, r := range refs {
 		results = append(results, Result{*r.target, *r.state})
 	}
 	return results
@@ -167,7 +167,7 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 
 // findUnroutable returns the addresses of a cluster's gateways, or else of its tunnel, if there is a route to none of them.
 func (s *Snapshot) findUnroutable(cluster string) (what string, addrs []string) {
-	if !slices.ContainsFunc(s.groups[cluster].results, func(r sharedResult) bool { return r.state.Impossible() }) {
+	if !slices.ContainsFunc(s.groups[cluster].results, func(r resultRef) bool { return r.state.Impossible() }) {
 		return "", nil
 	}
 

@@ -64,7 +64,7 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	}
 
 	gateways = s.dropDuplicates(gateways)
-	slices.SortStableFunc(gateways, byService) // so that the limit always drops the same gateways
+	slices.SortStableFunc(gateways, byCheckOrder) // so that the limit always drops the same gateways
 
 	// Whole addresses come first.
 	addresses := s.summarizeAddresses(gateways)

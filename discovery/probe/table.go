@@ -60,9 +60,12 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 	p.syncGroups(records, peers)
 }
 
-// extraPortsPerCluster divides maxTracked among the clusters. Their number is rounded up to a power of two, so that a new
+// extraPortsPerCluster divides maxProbes among the clusters. Their number is rounded up to a power of two, so that a new
 // cluster seldom changes the inputs of all others.
-func extraPortsPerCluster(clusters int) int { return maxTracked >> bits.Len(uint(clusters-1)) }
+func extraPortsPerCluster(clusters int) int {
+	roundedUp := 1 << bits.Len(uint(clusters-1))
+	return maxProbes / roundedUp
+}
 
 // syncGroups removes the groups of clusters that are gone, and updates the heartbeats of the others. The caller holds tableMu.
 func (p *Prober) syncGroups(records []*discovery.Cluster, peers map[string]pathhealth.Peer) {
@@ -76,7 +79,7 @@ func (p *Prober) syncGroups(records []*discovery.Cluster, peers map[string]pathh
 			p.removeGroupLocked(g)
 		case g.heartbeat != heartbeat:
 			g.heartbeat = heartbeat
-			p.republishLocked(g)
+			p.requestPublishLocked(g)
 		}
 	}
 }

@@ -28,20 +28,20 @@ type targetProbe struct {
 
 	rtt            time.Duration // smoothed; State.RTT follows only its larger changes
 	timeout        time.Duration // for a tunnel on a slow path; replaces Health.Timeout if it is longer
-	id             uint64        // the target's ID among watcher replicas; 0 until sharedID sets it
+	id             uint64        // the target's ID among watcher replicas; 0 until cachedID sets it
 	postponedUntil time.Time     // set when another watcher's check has passed
 
 	streak    int  // consecutive passes if isPassing, or else consecutive failures
 	silences  int  // consecutive checks without any reply
 	isPassing bool // the last check has passed
 
-	isAwaited       bool // it is among the first probes of its group, for which Decided waits
-	isCondemned     bool // the last snapshot infers that it is down, from the silence of its neighbours
-	fellWithAddress bool // it has been silent only since its whole address was
+	isInFirstPeriod   bool // it is among the first probes of its group, for which Decided waits
+	isCondemned       bool // the last snapshot infers that it is down, from the silence of its neighbours
+	failedWithAddress bool // it has been silent only since its whole address was
 }
 
-// noState is the state of all targets before their first check.
-var noState = &State{}
+// uncheckedState is the state of all targets before their first check.
+var uncheckedState = &State{}
 
 // isGateway reports whether the target is checked for its own sake, unlike a sample, which stands for its cluster.
 func (p *targetProbe) isGateway() bool { return p.observed.Role == pathhealth.Gateway }
@@ -119,8 +119,8 @@ func (p *targetProbe) setState(state State) {
 
 // countResult continues or ends the streaks of results and of silence.
 func (p *targetProbe) countResult(r result, began time.Time, h Health) {
-	if good := r.problem == ""; p.isPassing != good {
-		p.isPassing = good
+	if p.isPassing != r.passed() {
+		p.isPassing = r.passed()
 		p.streak = 0
 	}
 	p.streak++
@@ -168,7 +168,7 @@ func (p *targetProbe) smoothRTT(measured time.Duration) time.Duration {
 
 // forgetFailure makes the target unchecked again, so that agents use the state of its address for it.
 func (p *targetProbe) forgetFailure() {
-	p.state = noState
+	p.state = uncheckedState
 	p.streak = 0
 	p.silences = 0
 	p.observed.IsSilent = false

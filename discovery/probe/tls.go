@@ -8,7 +8,9 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
@@ -28,6 +30,14 @@ func checkTLS(ctx context.Context, conn net.Conn, t Target, r *result) (string, 
 		return "tls: certificate of another server", finding.HandshakeFailed
 	}
 	return "", ""
+}
+
+// namesCluster reports whether a certificate has a SPIFFE ID of a cluster. This detects wrong addresses and load balancers that
+// terminate TLS. The tunnel verifies the signature.
+func namesCluster(cert *x509.Certificate, cluster string) bool {
+	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool {
+		return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/cluster/"+cluster+"/")
+	})
 }
 
 // tlsClient is the TLS side of a check. It has no certificate, and accepts any: health checks send no secrets.
@@ -70,9 +80,9 @@ var refusalAlerts = []tls.AlertError{40, 42, 46, 48, 49, 116}
 // isRefusal reports whether an error, after the request for a client certificate, means that the server requires one.
 //
 // In TLS 1.3 the client's handshake ends before the server has judged it. So a server that closes without an alert may
-// require a certificate, or just have a dead backend. Then isInDoubt is true, and completeVisit repeats the check with
+// require a certificate, or just have a dead backend. Then needsTLS12Retry is true, and completeVisit repeats the check with
 // TLS 1.2, where a refusal fails the handshake itself.
-func (c *tlsClient) isRefusal(err error) (isRefused, isInDoubt bool) {
+func (c *tlsClient) isRefusal(err error) (isRefused, needsTLS12Retry bool) {
 	state := c.ConnectionState()
 	opErr, isOpErr := errors.AsType[*net.OpError](err)
 	if isOpErr && opErr.Op == "write" && state.HandshakeComplete { // the alert that came before the reset is still unread

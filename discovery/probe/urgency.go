@@ -4,77 +4,76 @@ import (
 	"time"
 )
 
-// This file decides when a group's changes are published. That reads all of its probes, so changes are batched.
-//
-// A group "takes turns" if it has more probes than checks in a period. It is also "partial" if its share of the rate
-// is a cause of that, and not just the limit for each address.
-//
-// After each check, urgencyOf rates the change, and group.pending keeps the highest rating until it is published.
-// Prober.refresh calls isDue, which turns that rating into a minimum age of the group's last snapshot:
-//
-//	urgent                 none, since a dead gateway must leave the answers within Interval × Unhealthy + 1 s
-//	urgent, taking turns   urgentPausePerTarget for each probe, up to maxUrgentPause
-//	canWait                otherPausePerTarget for each probe, up to maxOtherPause
-//	canWait, partial       the time to run half of the checks that it needs, and at least maxOtherPause
-
-// urgency says how soon a group needs a new snapshot.
+// urgency says how soon the changes of a group must be published in a Snapshot. Publishing reads all probes of the
+// group, so changes are batched where possible. A group has the highest urgency of its unpublished changes.
 type urgency uint8
 
 const (
-	upToDate urgency = iota
-	canWait          // no address enters or leaves the answers
-	urgent
+	upToDate urgency = iota // there is nothing to publish
+	canWait                 // no address enters or leaves the DNS answers
+	urgent                  // the DNS answers may change
 )
 
-// urgencyOf says how soon the change that a check has made to a probe must be published.
+// The pause between two snapshots of a group grows with its size, so that the cost of each result stays the same.
+const (
+	urgentPausePerProbe = time.Millisecond
+	maxUrgentPause      = time.Second
+
+	routinePausePerProbe = 10 * time.Millisecond
+	maxRoutinePause      = 10 * time.Second
+)
+
+// isDueForPublishing reports whether the group has changes, and its last snapshot is old enough to be replaced.
+func (g *group) isDueForPublishing(now time.Time, period time.Duration) bool {
+	age := now.Sub(g.publishedAt)
+
+	switch g.urgency {
+	case urgent:
+		if !g.takesTurns() {
+			return true // a dead gateway must leave the DNS answers within Interval × Unhealthy + 1 s
+		}
+		// Probes that take turns detect failures later anyway, so a short pause does little harm.
+		return age >= min(time.Duration(len(g.probes))*urgentPausePerProbe, maxUrgentPause)
+	case canWait:
+		return age >= g.routinePause(period)
+	}
+	return false
+}
+
+// routinePause returns the time between snapshots for changes that can wait.
+func (g *group) routinePause(period time.Duration) time.Duration {
+	if !g.exceedsCheckQuota() {
+		return min(time.Duration(len(g.probes))*routinePausePerProbe, maxRoutinePause)
+	}
+
+	// The rate limits give this group few results for its size, so wait until half of it has been checked.
+	timeToCheckAll := period * time.Duration(g.checksWanted()) / time.Duration(max(g.checkQuota, 1))
+	return max(timeToCheckAll/2, maxRoutinePause)
+}
+
+// urgencyOf compares a probe before and after a check, and says how soon the difference must be published.
 func (g *group) urgencyOf(before, after *targetProbe) urgency {
-	// A snapshot may condemn a target (infer that it is down) if its neighbours are silent. So two changes are urgent
-	// even if the state is the same: a condemned target has replied (silences is 0), or IsSilent, which takes
-	// Health.Unhealthy silent checks in a row, has changed and may affect the neighbours.
-	endsInference := after.isCondemned && after.silences == 0
-	if endsInference || before.observed.IsSilent != after.observed.IsSilent {
-		return urgent
-	}
-	if before.state == after.state { // only a change replaces the pointer
-		return upToDate
+	switch {
+	case after.isCondemned && after.silences == 0:
+		return urgent // the target was inferred to be down, but it has replied
+	case before.observed.IsSilent != after.observed.IsSilent:
+		return urgent // this may condemn other targets, or bring them back
+	case before.state == after.state:
+		return upToDate // states are immutable, so any change gives a new pointer
+	case equalExceptRTT(*before.state, *after.state):
+		return canWait
 	}
 
-	withNewRTT := *before.state
-	withNewRTT.RTT = after.state.RTT
-	isOnlyRTT := withNewRTT == *after.state
-
-	// Clients already use the unchecked addresses of a partial group, so a first pass changes nothing for them.
-	// An awaited probe, one of the first to be checked, is still urgent, because Prober.Decided waits for it.
-	wasUsable := before.state == noState && after.isPassing && g.isPartial() && !after.isAwaited
-	if isOnlyRTT || wasUsable {
+	// If a group is too large to check in a period, clients use its unchecked addresses too. So a first check that
+	// passes changes no answer. It is only urgent if Prober.Decided is waiting for it.
+	hasPassedFirstCheck := before.state == uncheckedState && after.isPassing
+	if hasPassedFirstCheck && g.exceedsCheckQuota() && !after.isInFirstPeriod {
 		return canWait
 	}
 	return urgent
 }
 
-// The pauses between the snapshots of a group grow with its size, so that the cost of each result stays the same.
-const (
-	urgentPausePerTarget = time.Millisecond
-	maxUrgentPause       = time.Second
-
-	otherPausePerTarget = 10 * time.Millisecond
-	maxOtherPause       = 10 * time.Second
-)
-
-// isDue reports whether the group gets a new snapshot now.
-func (g *group) isDue(now time.Time, period time.Duration) bool {
-	targets := time.Duration(len(g.probes))
-	age := now.Sub(g.publishedAt)
-
-	switch g.pending {
-	case urgent: // unless the targets take turns, a pause would miss the detection deadline
-		return !g.takesTurns() || age >= min(targets*urgentPausePerTarget, maxUrgentPause)
-	case canWait:
-		if g.isPartial() { // it gets few results for its size, so wait until half of it has been checked
-			halfRound := period * time.Duration(g.turns.Demand()) / time.Duration(2*max(g.checksPerPeriod, 1))
-			return age >= max(halfRound, maxOtherPause)
-		}
-		return age >= min(targets*otherPausePerTarget, maxOtherPause)
-	}
-	return false
+func equalExceptRTT(a, b State) bool {
+	a.RTT = b.RTT
+	return a == b
 }

@@ -21,7 +21,7 @@ type visit struct {
 	isSentToHTTPS    bool // the response redirects to HTTPS on the same host
 	isRedirected     bool // the check has followed that redirect
 	needsCertificate bool // the server demands a client certificate
-	isInDoubt        bool // the server may demand one; completeVisit retries with TLS 1.2 to find out
+	needsTLS12Retry  bool // the server may demand one; completeVisit retries with TLS 1.2 to find out
 }
 
 // completeVisit makes the further connections that the first result, r, calls for, and returns the final result.
@@ -34,7 +34,7 @@ func completeVisit(ctx context.Context, dial DialFunc, t Target, r result) resul
 	}
 
 	// In TLS 1.2, a server that demands a client certificate fails the handshake itself.
-	if r.visit.isInDoubt {
+	if r.visit.needsTLS12Retry {
 		t.maxTLSVersion = tls.VersionTLS12
 		second := checkPort(ctx, dial, t)
 		if second.visit.needsCertificate {

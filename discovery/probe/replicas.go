@@ -17,6 +17,15 @@ import (
 // to Trust. That postpones each check by a little more than an interval, so that the sender's next pass arrives first.
 // If none arrives, the check runs.
 
+// replicaExchange is the state for sharing results with the other replicas. The prober's lock guards it.
+type replicaExchange struct {
+	outbox []uint64                // the IDs of the targets that have passed since the last call of Passed
+	byID   map[uint64]*targetProbe // an index that Trust builds when it needs it
+}
+
+// invalidateIndex must be called when probes were added or removed.
+func (e *replicaExchange) invalidateIndex() { e.byID = nil }
+
 const (
 	// minTargetsToShare is the number of targets from which results are shared. Fewer checks cost less than the
 	// messages.
@@ -47,18 +56,18 @@ func (p *Prober) isSharingLocked() bool {
 
 // sharePassLocked notes a check for Passed.
 func (p *Prober) sharePassLocked(probe *targetProbe) {
-	if p.isSharingLocked() && probe.isShared() && len(p.passed) < maxPassed {
-		p.passed = append(p.passed, probe.sharedID())
+	if p.isSharingLocked() && probe.isShareable() && len(p.replicas.outbox) < maxPassed {
+		p.replicas.outbox = append(p.replicas.outbox, probe.cachedID())
 	}
 }
 
-// isShared reports whether the results of a probe may be shared.
-func (p *targetProbe) isShared() bool {
+// isShareable reports whether the results of a probe may be shared.
+func (p *targetProbe) isShareable() bool {
 	return p.isGateway() && !p.group.takesTurns()
 }
 
-// sharedID returns the target's ID, and caches it.
-func (p *targetProbe) sharedID() uint64 {
+// cachedID returns the target's ID, and caches it.
+func (p *targetProbe) cachedID() uint64 {
 	if p.id == 0 {
 		p.id = p.target.id()
 	}
@@ -69,8 +78,8 @@ func (p *targetProbe) sharedID() uint64 {
 func (p *Prober) Passed() []uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	passed := p.passed
-	p.passed = nil
+	passed := p.replicas.outbox
+	p.replicas.outbox = nil
 	return passed
 }
 
@@ -81,12 +90,12 @@ func (p *Prober) Trust(passed []uint64) {
 	if !p.isSharingLocked() {
 		return
 	}
-	if p.byID == nil {
-		p.indexSharedLocked()
+	if p.replicas.byID == nil {
+		p.buildIndexLocked()
 	}
 
 	for _, id := range passed {
-		probe := p.byID[id]
+		probe := p.replicas.byID[id]
 		if probe == nil || probe.state.Status != Up || !probe.isPassing {
 			continue
 		}
@@ -98,15 +107,15 @@ func (p *Prober) Trust(passed []uint64) {
 	}
 }
 
-func (p *Prober) indexSharedLocked() {
-	p.byID = map[uint64]*targetProbe{}
+func (p *Prober) buildIndexLocked() {
+	p.replicas.byID = map[uint64]*targetProbe{}
 	for _, g := range p.groups {
 		if g.takesTurns() {
 			continue
 		}
 		for _, probe := range g.probes {
-			if probe.isShared() {
-				p.byID[probe.sharedID()] = probe
+			if probe.isShareable() {
+				p.replicas.byID[probe.cachedID()] = probe
 			}
 		}
 	}

@@ -1,0 +1,135 @@
+package probe
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+)
+
+// gatewayPorts collects one target for each port of a cluster's gateways, however many services use that port.
+type gatewayPorts struct {
+	cluster        *discovery.Cluster
+	isLocalCluster bool
+
+	clusterWide portSet // the ports of the tunnel and of other gateways that serve many services
+	perService  portSet // the ports that individual services add to those
+}
+
+// portSet is a set of targets with a limited size.
+type portSet struct {
+	targets map[portKey]*wantedTarget
+	omitted int // how many did not fit
+}
+
+// portKey identifies a target within its cluster. It has either a host name or an address.
+type portKey struct {
+	host     string
+	addr     netip.Addr
+	port     uint16
+	check    discovery.Check
+	isTunnel bool
+}
+
+// portUse says that a service, or the whole cluster, uses one port of a gateway.
+type portUse struct {
+	gateway     *discovery.Gateway
+	check       discovery.PortCheck // the port, and how to check it
+	origin      *pathhealth.Origin  // who uses it
+	isSecondary bool                // it is not the service's first checked port; this becomes Target.Second
+}
+
+func newGatewayPorts(cluster *discovery.Cluster, localCluster string) gatewayPorts {
+	return gatewayPorts{
+		cluster:        cluster,
+		isLocalCluster: cluster.Name == localCluster,
+		clusterWide:    portSet{targets: map[portKey]*wantedTarget{}},
+		perService:     portSet{targets: map[portKey]*wantedTarget{}},
+	}
+}
+
+// add puts a target for each address of the gateway into one of the two sets. It reports whether that adds any check.
+func (p *gatewayPorts) add(to *portSet, use portUse) bool {
+	g := use.gateway
+	key := portKey{host: g.Hostname, check: discovery.CheckNone, isTunnel: g.Kind == discovery.GatewayTunnel}
+	if use.check.Port != 0 && p.isCheckedFromHere(g) {
+		key.port = use.check.Port
+		key.check = cmp.Or(use.check.Check, discovery.CheckTCP)
+	}
+	isChecked := key.check != discovery.CheckNone
+
+	before := len(to.targets)
+	if g.Hostname != "" {
+		p.addTarget(to, key, use) // a host name must be looked up even if it is not checked
+	} else if isChecked {
+		for _, addr := range g.Addresses {
+			key.addr = addr
+			p.addTarget(to, key, use)
+		}
+	}
+	return isChecked && len(to.targets) > before
+}
+
+// isCheckedFromHere reports whether this prober checks a gateway. Local gateways are left to the remote clusters, except
+// that a private cluster, which accepts no connections, checks whether its relays reach its own tunnel.
+func (p *gatewayPorts) isCheckedFromHere(g *discovery.Gateway) bool {
+	if g.Check == discovery.CheckNone {
+		return false
+	}
+	if p.isLocalCluster {
+		return g.Kind == discovery.GatewayTunnel && p.cluster.Private()
+	}
+	return true
+}
+
+// addTarget adds one target, unless it exists or the set is full.
+func (p *gatewayPorts) addTarget(to *portSet, key portKey, use portUse) {
+	if p.clusterWide.targets[key] != nil {
+		return
+	}
+	if known := to.targets[key]; known != nil {
+		known.Second = known.Second && use.isSecondary // a port is secondary only if it is so for all of its services
+		return
+	}
+	if len(to.targets) == maxProbesPerGroup {
+		to.omitted++
+		return
+	}
+
+	to.targets[key] = &wantedTarget{origin: use.origin, Target: &Target{
+		Cluster: p.cluster.Name, Host: key.host, Addr: key.addr, Port: key.port, Check: key.check,
+		Tunnel: key.isTunnel, Second: use.isSecondary,
+	}}
+}
+
+// list returns one port of every address, then a second one, and so on: A:80, B:80, A:443, B:443. So every address
+// keeps some ports if a limit cuts off the end of the list. The secondary ports of an address come last.
+//
+// A node may have thousands of node ports. Those beyond the first checksPerAddress of each address are "extra", and
+// the list has at most maxExtraPorts of them.
+func (s *portSet) list(maxExtraPorts int) targetList {
+	sorted := slices.SortedFunc(maps.Values(s.targets), func(x, y *wantedTarget) int {
+		return cmp.Or(compareBools(x.Second, y.Second), x.compare(y.Target))
+	})
+
+	var byRank [][]wantedTarget // byRank[i] has the i-th port of each address
+	portCounts := map[portKey]int{}
+	for _, t := range sorted {
+		address := portKey{addr: t.Addr, host: t.Host}
+		rank := portCounts[address]
+		portCounts[address]++
+		if rank == len(byRank) {
+			byRank = append(byRank, nil)
+		}
+		byRank[rank] = append(byRank[rank], *t)
+	}
+
+	firstExtraRank := min(len(byRank), checksPerAddress)
+	regular := slices.Concat(byRank[:firstExtraRank]...)
+	extra := slices.Concat(byRank[firstExtraRank:]...)
+	kept := min(len(extra), maxExtraPorts)
+	return targetList{targets: append(regular, extra[:kept]...), omitted: s.omitted + len(extra) - kept}
+}
