@@ -44,7 +44,9 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 	for _, g := range due {
 		g.published = p.snapshotOf(g, now)
 		g.publishedAt = now
-		g.urgency = upToDate
+		if !g.needsRebuild { // a new probe quota may just have requested a rebuild, for which the group must stay due
+			g.urgency = upToDate
+		}
 	}
 
 	p.isAllDecided = true
