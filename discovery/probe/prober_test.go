@@ -448,6 +448,23 @@ func TestLocalErrorLeavesTunnelUsable(t *testing.T) {
 	})
 }
 
+func TestLocalErrorIsNotReportedAsMissingRoute(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		n := newNetwork()
+		n.set(at(1), exhaust)
+		n.set(at(2), noFamily)
+		p := start(t, n, probe.Config{})
+		p.SetTargets([]probe.Target{target("east", at(1)), target("west", at(2))})
+		time.Sleep(time.Minute)
+
+		found := p.Snapshot().Findings()
+		require.Len(t, found, 2)
+		require.Equal(t, "a local error keeps this watcher from checking the gateways of east: 198.18.0.1", found[0].Text)
+		require.Contains(t, found[0].Remedy, "open files")
+		require.Equal(t, "this cluster has no route to the gateways of west: 198.18.0.2", found[1].Text)
+	})
+}
+
 // A connection whose first packet was lost takes a second longer, and that is no distance. A path that has really become longer
 // is followed.
 func TestRTT(t *testing.T) {

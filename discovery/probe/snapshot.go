@@ -140,7 +140,7 @@ func (s *Snapshot) All() iter.Seq2[string, []Result] {
 }
 
 // Findings returns the clusters whose gateways cannot be checked: their host names do not resolve, or there is no route to any
-// of them or to their tunnel, as for an IPv6-only cluster seen from an IPv4-only one.
+// of them or to their tunnel, as for an IPv6-only cluster seen from an IPv4-only one, or another local error stops all checks.
 func (s *Snapshot) Findings() (all []finding.Finding) {
 	for _, cluster := range slices.Sorted(maps.Keys(s.Unresolved)) {
 		hosts := finding.JoinFirst(s.Unresolved[cluster])
@@ -153,20 +153,34 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 	}
 
 	for _, cluster := range slices.Sorted(maps.Keys(s.groups)) {
-		if what, addrs := s.findUnroutable(cluster); len(addrs) > 0 {
+		what, addrs := s.findUncheckable(cluster)
+		if len(addrs) == 0 {
+			continue
+		}
+
+		if slices.ContainsFunc(s.groups[cluster].results, func(r resultRef) bool { return r.state.noRoute }) {
 			all = append(all, finding.Finding{
 				Code:    finding.NoRoute,
 				Subject: finding.Subject{Cluster: cluster},
 				Text:    fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
 				Remedy:  "add a route, or give the " + what + " an address in an IP family that this cluster has",
 			})
+		} else {
+			all = append(all, finding.Finding{
+				Code:    finding.NoRoute,
+				Subject: finding.Subject{Cluster: cluster},
+				Text: fmt.Sprintf("a local error keeps this watcher from checking the %s of %s: %s",
+					what, cluster, finding.JoinFirst(addrs)),
+				Remedy: "check the watcher's limit of open files, and whether its host prohibits these connections",
+			})
 		}
 	}
 	return all
 }
 
-// findUnroutable returns the addresses of a cluster's gateways, or else of its tunnel, if there is a route to none of them.
-func (s *Snapshot) findUnroutable(cluster string) (what string, addrs []string) {
+// findUncheckable returns the addresses of a cluster's gateways if all of their checks fail locally, or else those of its
+// tunnel if there is a route to none of them.
+func (s *Snapshot) findUncheckable(cluster string) (what string, addrs []string) {
 	if !slices.ContainsFunc(s.groups[cluster].results, func(r resultRef) bool { return r.state.Impossible() }) {
 		return "", nil
 	}

@@ -20,7 +20,7 @@ func TestUnroutable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		prober, err := probe.New(probe.Config{Dial: func(_ context.Context, to netip.AddrPort) (net.Conn, error) {
 			if to.Addr().Is6() {
-				return nil, probe.ErrImpossible
+				return nil, probe.ErrNoRoute
 			}
 			conn, _ := net.Pipe()
 			return conn, nil
