@@ -27,7 +27,7 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 
 	var targets []srvTarget
 	for _, p := range q.portsForType(n, route, d.Entry.Ports(), d.Entry.Candidates) {
-		if !q.asksForPort(&n, p) {
+		if !n.matchesPort(p) {
 			continue
 		}
 		if port := commonPort(d, &p); port != 0 && !containsPort(targets, port) {

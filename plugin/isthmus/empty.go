@@ -13,18 +13,51 @@ import (
 // This file handles a query for an existing service that finds no address. It chooses between NODATA and SERVFAIL, and
 // sets the cause: a short text that the client receives as an Extended DNS Error.
 
-// emptyResult returns the result when a cluster has no address, or for anyCluster when none has. It is SERVFAIL, so
-// that the client retries, if an address is pending or the table is incomplete.
+// emptyResult returns the result when the given cluster has no address, or for anyCluster when none has. It is SERVFAIL
+// if an address may appear soon, so that the client retries.
 func (q *query) emptyResult(d *answer.Decision, cluster int) result {
-	switch {
-	case d.Unresolved(cluster):
+	if d.Unresolved(cluster) { // a gateway's host name or a virtual IP is pending
 		return q.fail(resultServFail, whyEmpty(d, cluster))
-	case cluster == anyCluster && d.All.Empty() && !q.link.Table().Complete():
+	}
+
+	noClusterIsUsable := cluster == anyCluster && d.All.Empty()
+	if noClusterIsUsable && !q.link.Table().Complete() {
 		return q.fail(resultServFail, causeIncomplete)
-	case cluster != anyCluster && d.Routes[cluster].Reach == locality.ByTunnel && !q.hasOwnVirtualIP:
+	}
+
+	isBehindTunnel := cluster != anyCluster && d.Routes[cluster].Reach == locality.ByTunnel
+	if isBehindTunnel && !q.hasOwnVirtualIP {
 		return q.fail(resultNoData, causeNoOwnAddress)
 	}
 	return q.fail(resultNoData, whyEmpty(d, cluster))
+}
+
+// emptyRouteResult returns the result of an A or AAAA query whose cluster is usable, but has no address of that type.
+// acceptsVirtualIP is false if the name asks for particular clusters, whereas the virtual IP may forward to any.
+func (q *query) emptyRouteResult(d *answer.Decision, cluster int, acceptsVirtualIP bool) result {
+	res := q.emptyResult(d, cluster)
+
+	// Usually the addresses are just in the other IP family, as in an AAAA query for an IPv4 cluster.
+	otherFamily := ipv6
+	if q.qtype == dns.TypeAAAA {
+		otherFamily = ipv4
+	}
+	route := &d.Routes[cluster]
+	if acceptsVirtualIP {
+		route = q.routeTo(d, cluster, otherFamily)
+	}
+	if len(route.V4)+len(route.V6) > 0 {
+		return res
+	}
+
+	// A usable cluster without any address is behind the tunnel. The cause says why the client gets no virtual IP.
+	switch {
+	case !acceptsVirtualIP:
+		return q.fail(res, causeNoOwnAddress)
+	case !d.HasVirtualIP():
+		return q.fail(res, causeNoVirtualIP)
+	}
+	return q.fail(res, causeLoopback) // the virtual IP is a loopback address, and the client is on another host
 }
 
 // whyEmpty returns the cause of an empty answer. If the query names an unusable cluster, that is the cluster's reason.
@@ -62,29 +95,4 @@ func describeReasons(verdicts []locality.Verdict) string {
 		}
 	}
 	return strings.Join(texts, ", or ") + seeWhy
-}
-
-// explainEmptyRoute refines the cause when a cluster is usable, but lacks an address of the queried IP family.
-// Usually its addresses are in the other family, and the cause stays. Otherwise the cluster is behind the tunnel,
-// and the new cause says why the client gets no virtual IP. isClusterNamed is true if the query asks for that cluster.
-func (q *query) explainEmptyRoute(d *answer.Decision, cluster int, isClusterNamed bool) {
-	acceptsVirtualIP := q.acceptsVirtualIP(isClusterNamed)
-	route := &d.Routes[cluster]
-	if acceptsVirtualIP {
-		otherIsV6 := q.qtype != dns.TypeAAAA
-		route = q.routeTo(d, cluster, otherIsV6)
-	}
-	hasOtherFamily := len(route.V4)+len(route.V6) > 0
-	if hasOtherFamily {
-		return
-	}
-
-	switch {
-	case !acceptsVirtualIP: // the name asks for particular clusters, but the virtual IP may forward to any
-		q.cause = causeNoOwnAddress
-	case !d.HasVirtualIP():
-		q.cause = causeNoVirtualIP
-	default: // the virtual IP exists, but routeTo withholds a loopback address from clients on other hosts
-		q.cause = causeLoopback
-	}
 }

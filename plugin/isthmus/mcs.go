@@ -80,6 +80,18 @@ func (q *query) serveMCSName(d *answer.Decision, n name, headless bool) (*dns.Ms
 	return nil, resultNXDomain
 }
 
+// serveMCSCluster answers the names at and below CLUSTER.SERVICE.NAMESPACE.svc. Only those of members have records.
+func (q *query) serveMCSCluster(d *answer.Decision, n name) (*dns.Msg, result) {
+	cluster := d.Index(n.cluster)
+	switch {
+	case cluster == noCluster:
+		return nil, resultNXDomain
+	case n.kind == nameMember:
+		return q.serveMember(d.Entry.Candidates[cluster], n.host)
+	}
+	return nil, noDataIfExists(n.kind == nameService)
+}
+
 // serveMCSService answers SERVICE.NAMESPACE.svc.
 func (q *query) serveMCSService(d *answer.Decision, n name, headless bool) (*dns.Msg, result) {
 	switch q.qtype {

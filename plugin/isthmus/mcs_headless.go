@@ -4,7 +4,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/miekg/dns"
 
@@ -22,8 +21,9 @@ func (q *query) serveMCSMembers(d *answer.Decision) (*dns.Msg, result) {
 	var members answer.Route
 	for _, i := range nearestFirst(d) {
 		verdict := &d.All.Verdicts[i]
-		if verdict.Tier == locality.TierOut && verdict.Reason.FailsChecks() {
-			continue // this cluster is down, and another one is not
+		isOutAsUnhealthy := verdict.Tier == locality.TierOut && verdict.Reason.FailsChecks()
+		if isOutAsUnhealthy {
+			continue // a plan excludes an unhealthy cluster only if it has an alternative
 		}
 
 		route := &d.Routes[i]
@@ -41,71 +41,8 @@ func (q *query) serveMCSMembers(d *answer.Decision) (*dns.Msg, result) {
 		return q.serveAddresses(d, anyCluster)
 	}
 
-	q.applyAffinity(d.All)
+	q.affinity.enableIfPlanned(d.All, q.clientAddr)
 	return q.serveRoute(&members, q.random())
-}
-
-// serveMCSCluster answers the names at and below CLUSTER.SERVICE.NAMESPACE.svc. Only those of members have records.
-func (q *query) serveMCSCluster(d *answer.Decision, n name) (*dns.Msg, result) {
-	cluster := d.Index(n.cluster)
-	switch {
-	case cluster == noCluster:
-		return nil, resultNXDomain
-	case n.kind == nameMember:
-		return q.serveMember(d.Entry.Candidates[cluster], n.host)
-	}
-	return nil, noDataIfExists(n.kind == nameService)
-}
-
-// isHeadless reports whether a service is headless. If its clusters disagree, the local cluster wins, because remote
-// records are less trusted, or else the oldest export (KEP-1645, "Conflict Resolution Policy").
-func (q *query) isHeadless(e *discovery.Entry) bool {
-	if local := e.Candidate(q.link.View().Cluster); local != nil {
-		return local.Kind == discovery.KindHeadless
-	}
-	return slices.MinFunc(e.Candidates, discovery.ByAge).Service.Kind == discovery.KindHeadless
-}
-
-// readyMembersKey is the key under which an entry caches the result of readyMembers.
-type readyMembersKey struct{}
-
-// readyMembers returns a copy of a headless service with only its ready endpoints, and only the clusters that have any.
-// The copy is cached, because there may be thousands of endpoints.
-func readyMembers(e *discovery.Entry) *discovery.Entry {
-	if cached, ok := e.Memo(readyMembersKey{}).(*discovery.Entry); ok {
-		return cached
-	}
-
-	members := &discovery.Entry{Key: e.Key}
-	for _, c := range e.Candidates {
-		c.Service = withReadyEndpoints(c.Service)
-		if len(c.Service.Endpoints) > 0 {
-			members.Candidates = append(members.Candidates, c)
-		}
-	}
-	e.SetMemo(readyMembersKey{}, members)
-	return members
-}
-
-// withReadyEndpoints returns a copy of one cluster's service with only its ready members, sorted by host name. It clears
-// NotServing, which marks endpoints that are ready only by publishNotReadyAddresses: the specification lists those too.
-func withReadyEndpoints(original *discovery.Service) *discovery.Service {
-	s := *original
-	s.Counts = slices.Clone(s.Counts)
-	for i := range s.Counts {
-		s.Counts[i].NotServing = 0
-	}
-
-	s.Endpoints = nil
-	for _, member := range original.Endpoints {
-		if s.Kind == discovery.KindHeadless && member.Ready {
-			member.Hostname = answer.HostOf(&member)
-			member.NotServing = false
-			s.Endpoints = append(s.Endpoints, member)
-		}
-	}
-	slices.SortStableFunc(s.Endpoints, func(x, y discovery.Endpoint) int { return strings.Compare(x.Hostname, y.Hostname) })
-	return &s
 }
 
 // tunnelMembersRoute returns a route to the virtual IPs of a headless service's members in a cluster behind the tunnel.
@@ -129,13 +66,13 @@ func nearestFirst(d *answer.Decision) []int {
 		order[i] = i
 	}
 
-	tier := func(i int) int {
+	distance := func(i int) int {
 		if d.All.Verdicts[i].Tier == locality.TierOut {
 			return locality.MaxPriorities
 		}
 		return d.All.Verdicts[i].Priority
 	}
-	slices.SortStableFunc(order, func(x, y int) int { return tier(x) - tier(y) })
+	slices.SortStableFunc(order, func(x, y int) int { return distance(x) - distance(y) })
 	return order
 }
 

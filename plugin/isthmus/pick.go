@@ -2,6 +2,7 @@ package isthmus
 
 import (
 	"net"
+	"net/netip"
 
 	"github.com/miekg/dns"
 
@@ -14,8 +15,9 @@ import (
 
 // pickCluster draws one of a plan's selected clusters by their shares. It returns noCluster if the plan is empty.
 func (q *query) pickCluster(plan *locality.Plan, random uint64) int {
-	if q.applyAffinity(plan) {
-		return plan.PickFor(q.affinityHash)
+	q.affinity.enableIfPlanned(plan, q.clientAddr)
+	if q.affinity.appliesTo(plan) {
+		return plan.PickFor(q.affinity.clientHash)
 	}
 	return plan.Pick(random)
 }
@@ -23,37 +25,41 @@ func (q *query) pickCluster(plan *locality.Plan, random uint64) int {
 // pickAddresses returns a route's addresses of the queried family. The random number or affinity picks the first one.
 func (q *query) pickAddresses(route *answer.Route, random uint64) rotation {
 	v6 := q.qtype == dns.TypeAAAA
-	offset := uint32(random)
-
-	var ips []net.IP
-	if q.affinityHash == 0 {
-		ips = route.Addresses(v6, q.random)
-	} else {
-		var sticky int
-		ips, sticky = route.AddressesFor(v6, q.affinityHash)
-		offset = uint32(max(sticky, 0))
-	}
-	if len(ips) == 0 {
-		return rotation{}
-	}
-
 	limit := maxRRSet
 	if q.zone.kind == zoneMCS {
 		limit = maxMCSRecords
 	}
-	return rotation{all: ips, first: int(offset % uint32(len(ips))), count: min(len(ips), limit)}
+
+	if q.affinity.isEnabled() {
+		ips, first := route.AddressesFor(v6, q.affinity.clientHash)
+		if len(ips) == 0 {
+			return rotation{}
+		}
+		return rotation{all: ips, first: first, count: min(len(ips), limit)}
+	}
+
+	ips := route.Addresses(v6, q.random) // if gateways have different weights, this draws one of them
+	if len(ips) == 0 {
+		return rotation{}
+	}
+	first := uint32(random) % uint32(len(ips))
+	return rotation{all: ips, first: int(first), count: min(len(ips), limit)}
 }
 
-// applyAffinity sets q.affinityHash if the plan has client affinity, and reports whether it did.
-func (q *query) applyAffinity(plan *locality.Plan) bool {
-	if !plan.Affine() {
-		return false
+// clientAffinity identifies the client of a query whose service has client affinity. Its zero value is disabled.
+type clientAffinity struct{ clientHash uint64 }
+
+// enableIfPlanned enables affinity for the rest of the query, if the plan asks for it and the client is known.
+func (a *clientAffinity) enableIfPlanned(plan *locality.Plan, client netip.Addr) {
+	if plan.Affine() && client.IsValid() {
+		a.clientHash = locality.ClientHash(client)
 	}
-	if q.clientAddr.IsValid() {
-		q.affinityHash = locality.ClientHash(q.clientAddr)
-	}
-	return q.affinityHash != 0
 }
+
+func (a *clientAffinity) isEnabled() bool { return a.clientHash != 0 }
+
+// appliesTo reports whether the client's hash chooses among the plan's clusters.
+func (a *clientAffinity) appliesTo(plan *locality.Plan) bool { return plan.Affine() && a.isEnabled() }
 
 // rotation is the addresses of one answer: a window on a route's addresses that wraps around, which saves a copy.
 type rotation struct {

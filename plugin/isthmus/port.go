@@ -8,7 +8,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // A port has two kinds of names below its service:
@@ -77,45 +76,12 @@ func (n *name) matchesPort(p discovery.Port) bool {
 		if p.Protocol != discovery.TCP {
 			return false
 		}
-		return n.port == "" || n.port == strconv.Itoa(int(p.Port))
+		digits := make([]byte, 0, len("65535")) // a constant capacity keeps it on the stack
+		return n.port == "" || n.port == string(strconv.AppendUint(digits, uint64(p.Port), 10))
 	}
 
 	if n.port != "" && n.port != p.Name {
 		return false
 	}
 	return n.proto == "" || n.proto == p.Protocol.String()
-}
-
-// portsForType returns those ports of a service that records of the queried type can carry. For SRV, these are all.
-// via is the route to the records' target, and exports are the clusters that the ports come from.
-func (q *query) portsForType(
-	n name, via *answer.Route, ports []discovery.Port, exports []discovery.Candidate,
-) []discovery.Port {
-	switch {
-	case q.qtype == dns.TypeHTTPS:
-		return bestHTTPSPort(n, via, ports)
-	case q.qtype == dns.TypeSVCB && n.port == "" && len(ports) != 1:
-		// Clients treat the SVCB records of a name as interchangeable, so these must not mix ports.
-		return onlyUntranslatedPort(ports, exports)
-	}
-	return ports
-}
-
-// asksForPort reports whether a port that portsForType has returned belongs in the answer for a name.
-func (q *query) asksForPort(n *name, p discovery.Port) bool {
-	return q.qtype == dns.TypeHTTPS || n.matchesPort(p) // bestHTTPSPort has already matched the name
-}
-
-// onlyUntranslatedPort returns the service's single port, or nil if it has several. An external service whose port
-// 80 forwards to 8080 on its endpoints lists both numbers for that one port. 80 is translated, and is left out.
-func onlyUntranslatedPort(ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {
-	ports = slices.Clone(ports)
-	for _, c := range exports {
-		translated := route.TranslatedPorts(c.Service)
-		ports = slices.DeleteFunc(ports, func(p discovery.Port) bool { return translated[p] != 0 })
-	}
-	if len(ports) != 1 {
-		return nil
-	}
-	return ports
 }

@@ -41,8 +41,8 @@ type query struct {
 	qtype      uint16
 
 	// What narrows the choice of addresses. All are zero in the plain case.
-	affinityHash uint64 // the hash of clientAddr, if the service has client affinity
-	scopePrefix  string // keeps the targets of SRV records in the queried topology zone or region: see scope.go
+	affinity    clientAffinity // gives a client the same answer each time: see pick.go
+	scopePrefix string         // keeps the targets of SRV records in the queried topology zone or region: see scope.go
 
 	// hasOwnVirtualIP reports that the virtual IP routes only to the queried cluster or member, and so may answer for
 	// its name: see virtual.go.
@@ -161,7 +161,7 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 		plan = d.Plan(v6)
 		cluster = q.pickCluster(plan, random)
 	}
-	q.applyAffinity(plan) // in a named cluster, too, the client keeps its address
+	q.affinity.enableIfPlanned(plan, q.clientAddr) // in a named cluster, too, the client keeps its address
 	if cluster == noCluster || plan.Verdicts[cluster].Tier == locality.TierOut {
 		return rotation{}, q.emptyResult(d, cluster)
 	}
@@ -172,14 +172,13 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	q.usesStaleCluster = verdict.Stale
 
 	route := &d.Routes[cluster]
-	if q.acceptsVirtualIP(isClusterNamed) {
+	acceptsVirtualIP := q.acceptsVirtualIP(isClusterNamed)
+	if acceptsVirtualIP {
 		route = q.routeTo(d, cluster, v6)
 	}
 	ips := q.pickAddresses(route, random)
 	if ips.count == 0 {
-		res := q.emptyResult(d, cluster)
-		q.explainEmptyRoute(d, cluster, isClusterNamed)
-		return rotation{}, res
+		return rotation{}, q.emptyRouteResult(d, cluster, acceptsVirtualIP)
 	}
 
 	reason := verdict.Reason

@@ -40,10 +40,14 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 	}
 
 	assignWeights(targets)
-	if cluster == anyCluster && q.applyAffinity(plan) && !plan.Empty() {
-		clientsCluster := plan.PickFor(q.affinityHash)
-		giveAllWeightTo(targets, source.names[clientsCluster])
+	if cluster == anyCluster {
+		q.affinity.enableIfPlanned(plan, q.clientAddr)
+		if q.affinity.appliesTo(plan) && !plan.Empty() {
+			clientsCluster := plan.PickFor(q.affinity.clientHash)
+			giveAllWeightTo(targets, source.names[clientsCluster])
+		}
 	}
+
 	sortTargets(targets)
 	if q.qtype != dns.TypeSRV {
 		encodeOrderAsPriorities(targets) // SVCB and HTTPS records have no weights
@@ -97,7 +101,7 @@ func (q *query) appendTargets(targets []srvTarget, source *targetSource, cluster
 func (q *query) appendPorts(targets []srvTarget, target srvTarget, ports []discovery.Port, n *name) []srvTarget {
 	start := len(targets)
 	for i := range ports {
-		if !q.asksForPort(n, ports[i]) {
+		if !n.matchesPort(ports[i]) {
 			continue
 		}
 

@@ -1,16 +1,19 @@
 package isthmus
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/miekg/dns"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // SVCB and HTTPS records (RFC 9460) have the same targets as SRV records: see serveTargets. This file encodes them, and
-// guesses from the numbers and names of a service's ports which one serves HTTPS.
+// chooses their port. Clients treat all such records of a name as interchangeable, so an answer must not mix a
+// service's ports, such as those for its API and its metrics.
 
 const (
 	// maxHints limits the addresses of each family in one SVCB record. They only save a lookup of the target, which has
@@ -38,6 +41,37 @@ func (q *query) svcbRecord(target *srvTarget) dns.RR {
 	return &record
 }
 
+// portsForType returns those ports of a service that records of the queried type can carry. For SRV, these are all.
+// via is the route to the records' target, and clusters are those that the ports come from.
+func (q *query) portsForType(
+	n name, via *answer.Route, ports []discovery.Port, clusters []discovery.Candidate,
+) []discovery.Port {
+	if q.qtype == dns.TypeHTTPS {
+		return bestHTTPSPort(n, via, ports)
+	}
+
+	isAmbiguous := n.port == "" && len(ports) != 1
+	if q.qtype == dns.TypeSVCB && isAmbiguous {
+		return solePort(ports, clusters)
+	}
+	return ports
+}
+
+// solePort returns a service's only port as a slice of one, or nil if it has several.
+func solePort(ports []discovery.Port, clusters []discovery.Candidate) []discovery.Port {
+	// An external service whose port 80 forwards to 8080 on its endpoints lists both numbers. Only 8080 counts.
+	ports = slices.Clone(ports)
+	for _, c := range clusters {
+		forwardsTo := route.TranslatedPorts(c.Service)
+		ports = slices.DeleteFunc(ports, func(p discovery.Port) bool { return forwardsTo[p] != 0 })
+	}
+
+	if len(ports) != 1 {
+		return nil
+	}
+	return ports
+}
+
 // speaksHTTPS reports whether all selected clusters have an HTTPS port. A browser that sees an HTTPS record uses https
 // even for an http URL (RFC 9460 section 9.5), so one cluster with such a port must not draw browsers away from the
 // others.
@@ -57,11 +91,11 @@ func speaksHTTPS(d *answer.Decision, cluster int, n name) (found bool) {
 }
 
 // bestHTTPSPort returns the port that most likely serves HTTPS on a route, as a slice of one, or nil.
-func bestHTTPSPort(n name, route *answer.Route, ports []discovery.Port) (best []discovery.Port) {
+func bestHTTPSPort(n name, via *answer.Route, ports []discovery.Port) (best []discovery.Port) {
 	bestRank := 0
 	for i, p := range ports {
 		namesOtherPort := n.port != "" && !n.matchesPort(p)
-		if p.Protocol != discovery.TCP || namesOtherPort || route.Port(&p) == 0 {
+		if p.Protocol != discovery.TCP || namesOtherPort || via.Port(&p) == 0 {
 			continue
 		}
 

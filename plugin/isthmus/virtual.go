@@ -6,7 +6,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
 // A virtual IP is a local address that stands for a service across clusters. Package answer gives it to clients
@@ -58,44 +57,4 @@ func (q *query) narrowToCluster(e *discovery.Entry, d *answer.Decision, cluster 
 	d, cluster = q.decider.Only(d, cluster)
 	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled() // the service's virtual IP has only this cluster
 	return d, cluster
-}
-
-// routesForTargets returns the routes for SRV, SVCB and HTTPS records that have clusters as their targets. Behind the
-// tunnel, such a target needs a virtual IP of its own. ok is false if the target must be the service instead.
-func (q *query) routesForTargets(d *answer.Decision, cluster int) (_ targetRoutes, ok bool) {
-	if !d.Tunnelled() || q.isScoped() {
-		return targetRoutes{decided: d.Routes}, true
-	}
-	if q.hasOwnVirtualIP {
-		return targetRoutes{}, false // narrowToCluster has returned a service that has only the queried cluster
-	}
-
-	var overrides []*answer.Route
-	for i := range d.Routes {
-		route := &d.Routes[i]
-		if route.Reach == locality.ByTunnel {
-			clusterEntry := q.decider.ClusterEntry(d.Entry, i)
-			if clusterEntry == nil {
-				// This cluster has no virtual IP of its own. Fall back to the service, unless the query names a cluster.
-				return targetRoutes{decided: d.Routes}, cluster != anyCluster
-			}
-			route = q.routeTo(q.decider.Decide(clusterEntry), onlyCluster, ipv4)
-		}
-		overrides = append(overrides, route)
-	}
-	return targetRoutes{decided: d.Routes, overrides: overrides}, true
-}
-
-// targetRoutes has the addresses of CLUSTER.SERVICE.NAMESPACE for each cluster of a service.
-type targetRoutes struct {
-	decided   []answer.Route  // the decision's routes
-	overrides []*answer.Route // the same with virtual IPs for the clusters behind the tunnel; empty if none are used
-}
-
-// to returns the route to a cluster.
-func (r *targetRoutes) to(cluster int) *answer.Route {
-	if cluster < len(r.overrides) {
-		return r.overrides[cluster]
-	}
-	return &r.decided[cluster]
 }
