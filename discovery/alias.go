@@ -1,11 +1,6 @@
 package discovery
 
 import (
-	"cmp"
-	"math"
-	"slices"
-	"strings"
-
 	"github.com/puzpuzpuz/xsync/v3"
 )
 
@@ -64,139 +59,15 @@ func (t *Table) Prefer(cluster string) {
 	}
 	t.aliases.localCluster = cluster
 
-	// The order of the claims depends on the local cluster, so all are sorted again.
+	// The order of the claims depends on the local cluster. Marking all of them as changed makes commit sort them again.
 	c := t.beginChange(cluster)
 	t.aliases.claims.Range(func(host string, claims []claim) bool {
 		for _, claimed := range claims {
 			if r, ok := t.services.Load(claimed.key); ok {
-				c.claims.add(r, []string{host})
+				c.aliasClaims.add(r, []string{host})
 			}
 		}
 		return true
 	})
 	c.commit()
-}
-
-// claim is a service's claim to an alias, combined over all clusters that export the service with it.
-type claim struct {
-	key   Key
-	since int64 // the oldest export's time, Unix seconds
-	local bool  // the local cluster makes this claim
-}
-
-// compare orders the claims to a host; the first wins. The local cluster comes first, because remote clusters can
-// claim anything; then the current holder; then the oldest export, as in KEP-1645. Exporters set their own timestamps,
-// so an old one must not take an alias from its holder.
-func (a claim) compare(b claim, holder Key) int {
-	return cmp.Or(
-		trueFirst(a.local, b.local),
-		trueFirst(a.key == holder, b.key == holder),
-		cmp.Compare(a.since, b.since),
-		cmp.Compare(a.key, b.key),
-	)
-}
-
-func trueFirst(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return -1
-	}
-	return 1
-}
-
-// changedClaims lists, for each alias, the rows whose claim to it may have changed during a write. If a service has
-// changed twice, its last row counts. The zero value is empty.
-type changedClaims struct {
-	rows map[string][]*row
-}
-
-func (c *changedClaims) add(r *row, hosts []string) {
-	if c.rows == nil && len(hosts) > 0 { // most services have no alias
-		c.rows = map[string][]*row{}
-	}
-	for _, host := range hosts {
-		c.rows[host] = append(c.rows[host], r)
-	}
-}
-
-// updateAliasesLocked updates the index at the end of a write, so that the claims to an alias are sorted only once,
-// however many have changed. It returns the aliases that had a holder, and now have more claims than before.
-func (t *Table) updateAliasesLocked(changed changedClaims) (contested []string) {
-	index := &t.aliases
-	parentDeltas := map[string]int{}
-	for host, rows := range changed.rows {
-		before, known := index.claims.Load(host)
-
-		// While the table loads, claims arrive in any order, so the current holder gets no preference.
-		var holder Key
-		if known && t.Complete() {
-			holder = before[0].key
-		}
-
-		after := index.replaceClaims(before, host, rows)
-		slices.SortFunc(after, func(a, b claim) int { return a.compare(b, holder) })
-		if holder != "" && len(after) > len(before) {
-			contested = append(contested, host)
-		}
-
-		if len(after) > 0 {
-			index.claims.Store(host, after)
-			if !known {
-				addToParents(parentDeltas, host, +1)
-			}
-		} else if known {
-			index.claims.Delete(host)
-			addToParents(parentDeltas, host, -1)
-		}
-	}
-
-	applyCounts(index.parents, parentDeltas)
-	return contested
-}
-
-// replaceClaims returns a copy of the claims to a host, in which those of the changed rows are up to date.
-func (x *aliasIndex) replaceClaims(claims []claim, host string, changed []*row) []claim {
-	latest := make(map[Key]*row, len(changed))
-	for _, r := range changed {
-		latest[r.key] = r
-	}
-
-	updated := slices.DeleteFunc(slices.Clone(claims), func(old claim) bool { return latest[old.key] != nil })
-	for _, r := range latest {
-		if current, ok := claimOf(r, host, x.localCluster); ok {
-			updated = append(updated, current)
-		}
-	}
-	return updated
-}
-
-// claimOf returns a row's claim to a host. ok is false if none of its records has that alias.
-func claimOf(r *row, host, localCluster string) (c claim, ok bool) {
-	c = claim{key: r.key, since: math.MaxInt64}
-	for _, record := range r.records {
-		if !slices.Contains(record.aliases(), host) {
-			continue
-		}
-
-		ok = true
-		c.local = c.local || record.cluster() == localCluster
-		if since := record.exportTime(); since > 0 { // exports without a date come last
-			c.since = min(c.since, since)
-		}
-	}
-	return c, ok
-}
-
-// addToParents adds delta to the count of each parent domain of a host.
-func addToParents(counts map[string]int, host string, delta int) {
-	for range AliasParents {
-		_, parent, found := strings.Cut(host, ".")
-		if !found {
-			return
-		}
-		counts[parent] += delta
-		host = parent
-	}
 }

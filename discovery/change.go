@@ -15,13 +15,15 @@ type change struct {
 	table  *Table
 	packer *packer // packs the records of the cluster that writes, and identifies them in a row
 
-	layoutChanged bool         // more than endpoint counts has changed: see Table.Layout
-	changedKeys   []Key        // for Table.ChangedSince
-	goneKeys      map[Key]bool // names that no cluster exports any more
-	joined        []string     // names and aliases that the cluster adds, and that were in the table already
+	// put and remove collect this work for commit.
+	aliasClaims     pendingClaims  // the aliases to update
+	namespaceDeltas map[string]int // how many names each namespace gains or loses
+	keysToDelete    map[Key]bool   // the names that no cluster exports any more
+	changedKeys     []Key          // the names for Table.ChangedSince to report
+	layoutChanged   bool           // more than endpoint counts has changed, so Table.Layout must grow
 
-	claims          changedClaims  // the aliases that commit must update
-	namespaceDeltas map[string]int // what commit must add to the number of names in each namespace
+	// alreadyInUse is the result of Table.Apply: the added names and aliases that another cluster or service has too.
+	alreadyInUse []string
 }
 
 func (t *Table) beginChange(cluster string) *change {
@@ -32,7 +34,7 @@ func (t *Table) beginChange(cluster string) *change {
 	return &change{
 		table:           t,
 		packer:          t.packers[cluster],
-		goneKeys:        map[Key]bool{},
+		keysToDelete:    map[Key]bool{},
 		namespaceDeltas: map[string]int{},
 	}
 }
@@ -50,32 +52,37 @@ func (c *change) put(s *Service) {
 	next := &row{key: before.key, records: before.records}
 	record := c.packer.pack(s)
 	if i := before.indexOf(c.packer); i >= 0 {
-		old := before.records[i]
-		next.records = slices.Clone(next.records)
-		next.records[i] = record
-		c.layoutChanged = c.layoutChanged || !record.sameLayout(old)
-		c.packer.release(old)
-		c.claims.add(next, old.aliases())
+		c.replaceRecord(next, i, record)
 	} else {
-		// The two rows may share an array: readers of the old one never look beyond its length.
+		// The cluster starts to export the name. Appending needs no copy, because the old row keeps its length.
 		next.records = append(next.records, record)
 		c.layoutChanged = true
 		if known && c.table.Complete() {
-			c.joined = append(c.joined, string(key))
+			c.alreadyInUse = append(c.alreadyInUse, string(key))
 		}
 	}
 
-	c.table.services.Store(next.key, next)
-	c.table.cache.drop(before) // also drops the routing decisions cached in the old Entry
+	c.swapRow(before, next)
 	c.changedKeys = append(c.changedKeys, next.key)
-	c.claims.add(next, s.Aliases)
+	c.aliasClaims.add(next, s.Aliases)
+}
+
+// replaceRecord replaces the record with index i in a new row, which readers cannot see yet.
+func (c *change) replaceRecord(next *row, i int, record packed) {
+	old := next.records[i]
+	next.records = slices.Clone(next.records) // the old row still uses the array
+	next.records[i] = record
+
+	c.layoutChanged = c.layoutChanged || !record.sameLayout(old)
+	c.packer.release(old)
+	c.aliasClaims.add(next, old.aliases()) // the new record may lack some of them
 }
 
 // remove deletes the cluster's record of a service, if there is one. If it was the last record of its name, the row
 // stays until commit.
 func (c *change) remove(key Key) {
 	before, known := c.table.services.Load(key)
-	if !known || c.goneKeys[key] {
+	if !known || c.keysToDelete[key] {
 		return
 	}
 	i := before.indexOf(c.packer)
@@ -90,28 +97,33 @@ func (c *change) remove(key Key) {
 	next := &row{key: before.key, records: slices.Concat(before.records[:i], before.records[i+1:])}
 	if len(next.records) == 0 {
 		namespace, _ := key.Split()
-		c.goneKeys[key] = true
+		c.keysToDelete[key] = true
 		c.namespaceDeltas[namespace]--
 	} else {
-		c.table.services.Store(next.key, next)
-		c.table.cache.drop(before)
+		c.swapRow(before, next)
 	}
-	c.claims.add(next, before.records[i].aliases())
+	c.aliasClaims.add(next, before.records[i].aliases())
+}
+
+// swapRow shows readers the new row of a name, and discards what they have cached for the old one.
+func (c *change) swapRow(before, next *row) {
+	c.table.services.Store(next.key, next)
+	c.table.cache.drop(before)
 }
 
 // commit finishes the change. It updates the aliases and counts first, and only then deletes the names that are gone.
 func (c *change) commit() {
-	contested := c.table.updateAliasesLocked(c.claims)
-	c.joined = append(c.joined, contested...)
+	contestedAliases := c.table.updateAliasesLocked(c.aliasClaims)
+	c.alreadyInUse = append(c.alreadyInUse, contestedAliases...)
 	applyCounts(c.table.namespaces, c.namespaceDeltas)
 
-	for key := range c.goneKeys {
+	for key := range c.keysToDelete {
 		last, _ := c.table.services.LoadAndDelete(key)
 		c.table.cache.drop(last)
 	}
 
 	if c.layoutChanged {
-		c.packer.layout = c.table.layout.Add(1)
+		c.packer.layoutGeneration = c.table.layout.Add(1)
 	}
 	c.table.journal.add(c.changedKeys...)
 }

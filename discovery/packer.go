@@ -12,9 +12,9 @@ type packer struct {
 	shapes  pool[Service]     // records without their name, cluster IPs, aliases, export time and endpoint counts
 	counts  pool[[]ZoneCount] // endpoint counts
 
-	services   int    // how many services the cluster has in the table
-	savedBytes int    // the memory that interning saves
-	layout     uint64 // the result of Table.LayoutOf, set by change.commit
+	serviceCount     int
+	savedBytes       int    // the memory that interning saves
+	layoutGeneration uint64 // Table.Layout when the cluster's services last changed in more than their endpoint counts
 }
 
 func newPacker(cluster string) *packer {
@@ -23,7 +23,7 @@ func newPacker(cluster string) *packer {
 
 // pack returns the packed form of a service. Call release when the table no longer has it.
 func (p *packer) pack(s *Service) packed {
-	p.services++
+	p.serviceCount++
 
 	shape := shapeOf(s)
 	out := packed{
@@ -48,7 +48,7 @@ func (p *packer) pack(s *Service) packed {
 
 // release undoes pack.
 func (p *packer) release(r packed) {
-	p.services--
+	p.serviceCount--
 	if r.ready() {
 		r.shape.readyRefs--
 	}
@@ -66,9 +66,15 @@ func (t *Table) Saved(cluster string) int {
 	return 0
 }
 
-// shapeSize and countsSize return a lower bound for the size of an interned value, in bytes.
-func shapeSize(s *Service) int          { return 350 + 32*len(s.Ports) }
-func countsSize(counts []ZoneCount) int { return 32 * len(counts) }
+// Lower bounds for the sizes of interned values. They are used only to estimate savedBytes.
+const (
+	serviceBytes   = 350
+	portBytes      = 32
+	zoneCountBytes = 32
+)
+
+func shapeSize(s *Service) int          { return serviceBytes + portBytes*len(s.Ports) }
+func countsSize(counts []ZoneCount) int { return zoneCountBytes * len(counts) }
 
 // pool holds interned values by their hash.
 type pool[T any] map[uint32]*interned[T]
@@ -79,16 +85,16 @@ type interned[T any] struct {
 	packer    *packer // the owner of the pool
 	hash      uint32  // the key in the pool
 	refs      int32   // how many services point to the value
-	readyRefs int32   // how many of those have a ready endpoint; counted only for shapes
+	readyRefs int32   // how many of those have a ready endpoint; used only for Shape.Ready
 }
 
-// intern returns the shared copy of a value of the given size in bytes.
+// intern returns the pool's copy of a value, and adds one if there is none. Reusing a copy saves the owner size bytes.
 func (p pool[T]) intern(owner *packer, value T, hash uint32, size int) *interned[T] {
-	shared := p[hash]
-	if shared != nil && reflect.DeepEqual(&shared.value, &value) {
-		shared.refs++
+	existing := p[hash]
+	if existing != nil && reflect.DeepEqual(&existing.value, &value) {
+		existing.refs++
 		owner.savedBytes += size
-		return shared
+		return existing
 	}
 
 	// If a different value has the same hash, this one gets a random key. It is then never shared, which only costs memory.
@@ -100,11 +106,11 @@ func (p pool[T]) intern(owner *packer, value T, hash uint32, size int) *interned
 }
 
 // release undoes intern.
-func (p pool[T]) release(shared *interned[T], size int) {
-	shared.refs--
-	if shared.refs > 0 {
-		shared.packer.savedBytes -= size
+func (p pool[T]) release(v *interned[T], size int) {
+	v.refs--
+	if v.refs > 0 {
+		v.packer.savedBytes -= size
 	} else {
-		delete(p, shared.hash)
+		delete(p, v.hash)
 	}
 }

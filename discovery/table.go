@@ -99,7 +99,7 @@ func (t *Table) LayoutOf(cluster string) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.packers[cluster]; p != nil {
-		return p.layout
+		return p.layoutGeneration
 	}
 	return 0
 }

@@ -17,21 +17,24 @@ func (s *Service) Policy(cluster string) access.Policy {
 	return access.Policy{Cluster: cluster, Rules: s.Clients, CheckLocal: s.CheckLocal, Audit: s.Audit}
 }
 
-// Pods are the serving endpoints of a service, for the tunnel of the exporting cluster to dial. A record has them if:
+// Pods are the serving endpoints of a service. The tunnel of the exporting cluster usually dials the ClusterIP, but
+// dials these instead if:
 //
-//   - the Service imports remote endpoints, so that its ClusterIP may route back to the tunnel,
-//   - it is routed per request, so that its servers must be told apart, or
-//   - it is external, and a port has another number at its endpoints.
+//   - the Service fails over to remote clusters (isthmus.dev/import), so its ClusterIP may route back to the tunnel,
+//   - the tunnel balances single HTTP requests, and so must choose the server itself, or
+//   - the service is external, and its servers listen on another port than the one that clients use.
+//
+// Groups may be outdated, so the other fields say which address the tunnel can fall back to.
 type Pods struct {
 	Groups []PodGroup
-	// BesideClusterIP reports that the Service does not import, so its ClusterIP still serves if the list is outdated.
+	// BesideClusterIP reports that the Service's ClusterIP is the fallback, because it never routes to the tunnel.
 	BesideClusterIP bool
-	// BackendIP is the same fallback for a routed Service, whose own ClusterIP always routes to the tunnel. It is the
-	// ClusterIP of the backend Service, which selects the Pods. It may be invalid.
+	// BackendIP is the fallback if the ClusterIP always routes to the tunnel (docs/routed-services.md). It is the
+	// ClusterIP of a second Service, which selects the Pods, or the zero value if there is none.
 	BackendIP netip.Addr
 }
 
-// PodGroup has Pods with the same port numbers. During a rollout, a named port can have several.
+// PodGroup has Pods that listen on the same ports. A rollout that renumbers a named port results in two groups.
 type PodGroup struct {
 	Ports []uint16 // for each of Service.Ports; 0 if the Pods lack that port
 	Addrs []netip.Addr

@@ -67,12 +67,12 @@ func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
 	t.hosts.apply(cluster, &u)
 	t.applySightingsLocked(cluster, &u)
 
-	recordsChanged := t.clusters.set(cluster, ClusterState{Cluster: u.Cluster, Version: v, Services: c.packer.services})
+	recordsChanged := t.clusters.set(cluster, ClusterState{Cluster: u.Cluster, Version: v, Services: c.packer.serviceCount})
 	if recordsChanged {
 		t.markAllNamesChanged()
 	}
 	t.notifyReaders()
-	return c.joined
+	return c.alreadyInUse
 }
 
 // Drop removes a cluster and its part.
@@ -100,7 +100,7 @@ func (t *Table) Drop(cluster string) {
 // are rarely removed or replaced and an index per part would take 5 MiB for 100,000 services.
 func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
 	p := t.packers[cluster] // counts the cluster's services, and identifies its record in a row
-	if p == nil || p.services == 0 {
+	if p == nil || p.serviceCount == 0 {
 		return nil
 	}
 
