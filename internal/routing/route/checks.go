@@ -11,8 +11,8 @@ import (
 // The watcher checks each address and port of a remote gateway. This file combines the results for a hop's ports into
 // the health of the hop:
 //
-//	assumedUp         it is usable without a check
 //	GatewayUp         a main port is up
+//	assumedUp         it is usable without a check
 //	GatewayUnchecked  the first check is pending
 //	GatewayPartly     the main ports are down, but a secondary port may work
 //	GatewayDown       all ports are down
@@ -53,12 +53,12 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 	}
 }
 
-// healthier returns the better of two results. A passed check is the best, and the others rank as listed above.
+// healthier returns the better of two results. They rank as listed at the top of this file.
 func healthier(a, b locality.Gateway) locality.Gateway {
 	if a == locality.GatewayUp || b == locality.GatewayUp {
 		return locality.GatewayUp
 	}
-	return min(a, b)
+	return min(a, b) // the other constants are declared from the best to the worst
 }
 
 // checkKey returns the key under which the watcher reports the result of a check.
@@ -78,37 +78,6 @@ func portHealth(check discovery.PortCheck, state discovery.GatewayState) localit
 		return locality.GatewayUnchecked
 	}
 	return assumedUp
-}
-
-// assumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
-func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
-	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
-	if !slices.ContainsFunc(hops, isUnchecked) || v.awaitsChecks(cluster, hops) {
-		return
-	}
-
-	for i := range hops {
-		if isUnchecked(hops[i]) {
-			hops[i].Health = assumedUp
-		}
-	}
-}
-
-// awaitsChecks reports whether the hops that are still unchecked must pass a check before clients get them.
-func (v *View) awaitsChecks(cluster string, hops []Hop) bool {
-	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
-	if cluster == v.live.Cluster || hops[0].Relay != "" {
-		return false
-	}
-
-	// If the cluster has too many addresses to check them all, its hops are already assumed to be up (applyVerdict),
-	// except those to which the watcher has no route. These must not become usable here.
-	if v.verdictOf(cluster).IsPartial {
-		return true
-	}
-
-	// Otherwise hops wait only if a check is certain to come.
-	return v.live.Gateways.ChecksAll(cluster)
 }
 
 // closedPorts returns the gateway ports that are down on all of a cluster's addresses.

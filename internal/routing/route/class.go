@@ -57,6 +57,10 @@ func (v *View) Classify(export discovery.Candidate) Class {
 	return c
 }
 
+// IsTunnelOnly reports whether clients have no other path than the tunnel. That includes an export whose Kind is None
+// because its cluster has no tunnel.
+func (c Class) IsTunnelOnly() bool { return c.Entry == Tunnel && (c.Kind == Tunnel || c.Kind == None) }
+
 // Kind is the kind of a path.
 type Kind uint8
 

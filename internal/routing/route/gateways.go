@@ -1,7 +1,6 @@
 package route
 
 import (
-	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -10,8 +9,6 @@ import (
 
 // A service either has gateways of its own, such as its load balancer, or uses one of its cluster's gateway sets, which
 // the operator configures. This file says who controls a gateway, and how its health is judged.
-
-func hasOwnGateways(s *discovery.Service) bool { return len(s.Gateways) > 0 && !s.Tunnel }
 
 // OwnerOf returns who controls the gateways of a service: its namespace, or pathhealth.Operator. Failed checks of one
 // namespace's gateways must not mark those of other namespaces as down.
@@ -36,59 +33,22 @@ func HasExternalEndpoints(s *discovery.Service) bool {
 	return s.Kind == discovery.KindExternal || s.ManualEndpoints
 }
 
-// hasNoPortToCheck reports whether the exporter has turned a gateway's check off, because it forwards no TCP port.
-func hasNoPortToCheck(s *discovery.Service, g *discovery.Gateway) bool {
-	isTCP := func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.NoGateway }
-	return g.Check == discovery.CheckNone && hasOwnGateways(s) && !slices.ContainsFunc(s.Ports, isTCP)
-}
-
-// isCheckDisabledByUser reports whether the user has turned a gateway's check off.
-func isCheckDisabledByUser(s *discovery.Service, g *discovery.Gateway) bool {
-	return g.Check == discovery.CheckNone && !hasNoPortToCheck(s, g)
-}
-
 // failsWithCluster reports whether a gateway counts as down when its cluster's heartbeats stop. An external
 // server outlives the cluster, and a user who turns the check off wants the gateway to stay in use.
 func failsWithCluster(s *discovery.Service, g *discovery.Gateway) bool {
 	return !isCheckDisabledByUser(s, g) && KindOf(s, g) != pathhealth.External
 }
 
-// GatewaysOf returns the gateways of a cluster for reports: those of its sets, and those that services have of their
-// own. A gateway that services share, as with node ports, counts once. Those of services are added only up to
-// MaxCheckedOf, because agents get no more health check results for one cluster.
-func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.Gateway) {
-	type identity struct {
-		firstAddr netip.Addr
-		hostname  string
-		port      uint16
-	}
-	identify := func(g discovery.Gateway) identity {
-		id := identity{hostname: g.Hostname, port: g.Port}
-		if len(g.Addresses) > 0 {
-			id.firstAddr = g.Addresses[0]
-		}
-		return id
-	}
-
-	known := map[identity]bool{}
-	for _, set := range c.GatewaySets {
-		for _, g := range set.Gateways {
-			known[identify(g)] = true
-			all = append(all, g)
-		}
-	}
-
-	// A shape stands for the services that have the same ports, gateways and settings.
-	for _, shape := range table.Shapes(c.Name) {
-		for _, g := range shape.Service.Gateways {
-			if len(all) >= discovery.MaxCheckedOf {
-				return all
-			}
-			if !known[identify(g)] && !shape.Service.Tunnel {
-				known[identify(g)] = true
-				all = append(all, g)
-			}
-		}
-	}
-	return all
+// isCheckDisabledByUser reports whether the user has turned a gateway's check off. CheckNone alone does not say so,
+// because the exporting cluster also sets it if there is no port to check.
+func isCheckDisabledByUser(s *discovery.Service, g *discovery.Gateway) bool {
+	return g.Check == discovery.CheckNone && !hasNoPortToCheck(s, g)
 }
+
+// hasNoPortToCheck reports whether a gateway has CheckNone because it forwards no TCP port, as for a UDP service.
+func hasNoPortToCheck(s *discovery.Service, g *discovery.Gateway) bool {
+	isTCP := func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.NoGateway }
+	return g.Check == discovery.CheckNone && hasOwnGateways(s) && !slices.ContainsFunc(s.Ports, isTCP)
+}
+
+func hasOwnGateways(s *discovery.Service) bool { return len(s.Gateways) > 0 && !s.Tunnel }

@@ -30,22 +30,8 @@ type Hop struct {
 // reason.
 func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, whyNone locality.Reach) {
 	whyNone = locality.NoGateway
-	var buffer [discovery.MaxPortChecks]discovery.PortCheck
 	for i := range c.Gateways {
-		g := &c.Gateways[i]
-		checks := g.PortChecks(buffer[:0], service)
-		if hasNoPortToCheck(service, g) {
-			checks = append(buffer[:0], discovery.PortCheck{Main: true}) // no port to check: use the whole address
-		}
-
-		found, reason := v.gatewayHops(c.cluster, g, checks)
-		if c.Entry == Gateway { // a tunnel is authenticated, so a conflicting address is harmless
-			before := len(found)
-			found = v.dropConflicting(c.cluster, service, found)
-			if len(found) < before {
-				reason = locality.Refused
-			}
-		}
+		found, reason := v.serviceHopsAt(&c.Gateways[i], &c, service)
 		hops = append(hops, found...)
 
 		// Keep the most useful reason. An unresolved host name wins, because clients should then retry.
@@ -58,25 +44,25 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 	return hops, whyNone
 }
 
-// inferHealth adjusts the health of hops by what is known beyond their own checks. The main source is the watcher's
-// verdict about the cluster as a whole, such as that all its load balancers are down.
-func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
-	verdict := v.verdictOf(c.cluster.Name)
-	for i := range hops {
-		hops[i].applyVerdict(verdict, service)
-	}
-	if c.Entry == Gateway { // the watcher has already done this for a tunnel
-		failUncheckedFamily(hops)
+// serviceHopsAt lists the hops to an export through one of its gateways.
+func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.Service) (hops []Hop, whyNone locality.Reach) {
+	var buffer [discovery.MaxPortChecks]discovery.PortCheck // avoids an allocation
+	checks := g.PortChecks(buffer[:0], service)
+	if hasNoPortToCheck(service, g) {
+		wholeAddress := discovery.PortCheck{Port: 0, Main: true}
+		checks = append(buffer[:0], wholeAddress)
 	}
 
-	v.assumeUncheckedUp(c.cluster.Name, hops)
-}
+	hops, whyNone = v.gatewayHops(c.cluster, g, checks)
+	if c.Entry != Gateway {
+		return hops, whyNone // a tunnel is authenticated, so an address that is also used locally is harmless
+	}
 
-// GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
-func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
-	outside := v.From(&discovery.Viewer{}) // a viewer in no cluster
-	hops, _ := outside.gatewayHops(c, g, g.PortChecks(nil, nil))
-	return hops
+	kept := v.dropConflicting(c.cluster, service, hops)
+	if len(kept) < len(hops) {
+		whyNone = locality.Refused
+	}
+	return kept, whyNone
 }
 
 // gatewayHops lists the addresses of one gateway, with their health at the checked ports. If there are none, whyNone
@@ -124,10 +110,11 @@ func (v *View) isAllowedGateway(c *discovery.Cluster, addr netip.Addr) bool {
 }
 
 // dropConflicting removes the addresses of a remote service that belong to something else in the local cluster, unless
-// the local record of the same service has them too.
+// the local record of the same service lists them too, as with a load balancer in front of both clusters.
 func (v *View) dropConflicting(c *discovery.Cluster, service *discovery.Service, hops []Hop) []Hop {
-	// Conflicts are known only for clients in the local cluster.
-	if len(v.live.Taken) == 0 || v.viewer.Cluster != v.live.Cluster || c.Name == v.viewer.Cluster {
+	// The watcher finds conflicts only for the cluster in which it runs.
+	viewerHasConflicts := len(v.live.Taken) > 0 && v.viewer.Cluster == v.live.Cluster
+	if !viewerHasConflicts || c.Name == v.viewer.Cluster {
 		return hops
 	}
 

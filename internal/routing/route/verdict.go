@@ -1,6 +1,8 @@
 package route
 
 import (
+	"slices"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
@@ -11,6 +13,20 @@ import (
 // That also covers gateways that have not been checked recently, or cannot be checked.
 //
 // Package pathhealth makes the verdict. Its word for such a group is "path", as in Verdict.Paths and ByPath.
+
+// inferHealth adjusts the health of hops by what is known beyond their own checks: first by the verdict, then by the
+// checks of the other IP family. Last, it decides whether clients may use the hops that are still unchecked.
+func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
+	verdict := v.verdictOf(c.cluster.Name)
+	for i := range hops {
+		hops[i].applyVerdict(verdict, service)
+	}
+	if c.Entry == Gateway { // the watcher has already done this for a tunnel
+		failUncheckedFamily(hops)
+	}
+
+	v.assumeUncheckedUp(c.cluster.Name, hops)
+}
 
 // applyVerdict adjusts the health of a hop, which so far has only the results of its own checks, and notes which
 // evidence has decided it.
@@ -42,6 +58,37 @@ func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
 // gatewayGroup returns the group in which a verdict judges the hop.
 func (h *Hop) gatewayGroup(s *discovery.Service) pathhealth.Path {
 	return pathhealth.PathOf(KindOf(s, h.Gateway), h.Addr)
+}
+
+// assumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
+func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
+	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
+	if !slices.ContainsFunc(hops, isUnchecked) || v.mustAwaitFirstCheck(cluster, hops) {
+		return
+	}
+
+	for i := range hops {
+		if isUnchecked(hops[i]) {
+			hops[i].Health = assumedUp
+		}
+	}
+}
+
+// mustAwaitFirstCheck reports whether the hops that are still unchecked must pass a check before clients get them.
+func (v *View) mustAwaitFirstCheck(cluster string, hops []Hop) bool {
+	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
+	if cluster == v.live.Cluster || hops[0].Relay != "" {
+		return false
+	}
+
+	// If the cluster has too many addresses to check them all, its hops are already assumed to be up (applyVerdict),
+	// except those to which the watcher has no route. These must not become usable here.
+	if v.verdictOf(cluster).IsPartial {
+		return true
+	}
+
+	// Otherwise hops wait only if a check is certain to come.
+	return v.live.Gateways.ChecksAll(cluster)
 }
 
 // noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.

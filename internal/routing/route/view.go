@@ -9,7 +9,7 @@
 // Start reading in class.go and path.go. [View.Classify] reads only records, so that virtual IPs and status do not
 // change with each health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, verdict.go),
 // keeps the best of them (selection.go), and judges the export as a whole (health.go). What only the tunnel needs is in
-// tunnel.go and relays.go.
+// tunnel.go, forwarding.go and relays.go.
 package route
 
 import (
