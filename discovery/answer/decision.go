@@ -115,7 +115,8 @@ func (s *state) decide(
 	d.V4 = d.makePlanWithin(ipv4, in)
 	d.V6 = d.makePlanWithin(ipv6, in)
 	d.chooseVirtualIP(s, in)
-	d.V4, d.V6 = d.restrictToVirtualIPFamily(in)
+	d.V4 = d.restrictToVirtualIP(ipv4, in)
+	d.V6 = d.restrictToVirtualIP(ipv6, in)
 	d.chooseFamilies(in)
 	d.shareIPs = d.chooseShareIPs(s, in)
 	return d

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // This file explains what happens to a cluster that has no usable address in one IP family. The answers in the primary
@@ -26,7 +25,8 @@ func (d *Decision) explainFamilies(cluster int, o outcome, x *Explained) {
 		x.Rule += "; takes over in " + recordType(d.families.secondary()) + " records"
 	}
 
-	if text, remedy := d.describeFamilyGap(cluster); text != "" {
+	if f, isMissing := d.missingFamily(cluster); isMissing {
+		text, remedy := d.describeFamilyGap(cluster, f)
 		x.Problem = text + ": " + remedy
 	}
 }
@@ -69,65 +69,3 @@ func (d *Decision) secondaryFailsOver() bool {
 }
 
 func recordType(f family) string { return ofFamily(f, "A", "AAAA") }
-
-// missingFamily returns a family that clients use, in which a selected cluster has no usable address. For a cluster
-// behind the tunnel, the addresses that count are the service's virtual IPs.
-func (d *Decision) missingFamily(cluster int) (missing family, isMissing bool) {
-	if !d.All.Verdicts[cluster].In || d.tunnelPicksCluster() {
-		return missing, false
-	}
-
-	r := &d.Routes[cluster]
-	if r.Reach == locality.ByTunnel {
-		if !d.families.clients.HaveBoth() {
-			return missing, false // a virtual IP has the families of the cluster, or is on loopback
-		}
-		r = &d.virtual.route
-	}
-
-	for _, f := range []family{ipv4, ipv6} {
-		hasFailedOver := r.failsIn(f) && d.failsOver(f)
-		isUsed := f == d.families.primary || hasFailedOver
-		if d.families.clients == ipfamily.Mixed {
-			isUsed = !d.planWithin(f).Empty() // a service need not have both families
-		}
-		if isUsed && !r.hasAddress(f) {
-			return f, true
-		}
-	}
-	return missing, false
-}
-
-// describeFamilyGap says why a selected cluster does not get its share, and returns the remedy. Both are "" if it
-// does. Together they fit MaxLine.
-func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
-	f, isMissing := d.missingFamily(cluster)
-	if !isMissing {
-		return "", ""
-	}
-
-	name := f.name()
-	text = "it has no usable " + name + " address"
-	remedy = "give it an " + name + " address, or export the service through the tunnel"
-	if d.Routes[cluster].Reach == locality.ByService {
-		remedy = "add " + name + " to the Service with ipFamilyPolicy"
-	}
-	hasFailed := d.Routes[cluster].failsIn(f)
-	if hasFailed {
-		text = "no " + name + " address passes its health check"
-		remedy = "check its gateway and the firewall"
-	}
-
-	switch {
-	case !d.families.clients.HaveBoth():
-		text += ", so " + name + "-only clients cannot reach it"
-		remedy += ". If there are no such clients, set import.ipFamilies in watcher.yaml"
-	case d.HasVirtualIP() && !d.virtual.route.hasAddress(f.other()):
-		text += ", and the virtual IP forwards only " + name
-	case hasFailed:
-		text += ", so clients that use " + name + " go to other clusters"
-	default:
-		text += ", and the selected clusters have no IP family in common, so DNS cannot keep their shares"
-	}
-	return text, remedy
-}

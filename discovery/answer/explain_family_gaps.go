@@ -29,19 +29,20 @@ func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
 
 		decision := d.Decide(e)
 		for i, c := range e.Candidates {
-			text, _ := decision.describeFamilyGap(i)
-			if text == "" {
+			missing, isMissing := decision.missingFamily(i)
+			if !isMissing {
 				continue
 			}
 
-			list := &misrouted
-			if missing, _ := decision.missingFamily(i); decision.planWithin(missing).Empty() {
-				list = &unresolvable
+			text, _ := decision.describeFamilyGap(i, missing)
+			gap := Gap{Service: e.Key, Cluster: c.Cluster, Text: text}
+			hasAlternative := !decision.planWithin(missing).Empty()
+			if hasAlternative {
+				misrouted = append(misrouted, gap)
+			} else if len(unresolvable) < maxGaps {
+				unresolvable = append(unresolvable, gap)
 			}
-			if len(*list) < maxGaps {
-				*list = append(*list, Gap{e.Key, c.Cluster, text})
-			}
-			break
+			break // report each service once
 		}
 		return len(misrouted) < maxGaps
 	})
@@ -59,7 +60,7 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	}
 	hasOneFamily := clients == ipfamily.IPv4 || clients == ipfamily.IPv6
 	if !hasOneFamily && len(e.Candidates) == 1 {
-		return false
+		return false // clients use whichever family the only cluster has
 	}
 
 	// IPv4 is enough for dual-stack clients: they have no gap while all clusters have it and pass their checks.
@@ -69,20 +70,21 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	}
 
 	// A reachable cluster has some address, so it can lack the needed family only if it has the other.
-	hasOtherFamily := func(c discovery.Candidate) bool { return s.mentionsFamily(c, needed.other()) }
+	hasOtherFamily := func(c discovery.Candidate) bool { return s.publishesFamily(c, needed.other()) }
 	if !slices.ContainsFunc(e.Candidates, hasOtherFamily) {
 		return false
 	}
 
 	var buffer [4]route.Path
 	return slices.ContainsFunc(s.paths.Resolve(buffer[:0], e), func(p route.Path) bool {
+		// Mixed means that some clients have only IPv4 and others only IPv6, so both are needed.
 		failsIPv6Clients := clients == ipfamily.Mixed && p.LacksFamily(bool(ipv6))
 		return p.HasFailedFamily || p.LacksFamily(bool(needed)) || failsIPv6Clients
 	})
 }
 
-// mentionsFamily reports whether an export has any address of a family, whether or not clients can use it.
-func (s *state) mentionsFamily(c discovery.Candidate, f family) bool {
+// publishesFamily reports whether an export has any address of a family, whether or not clients can use it.
+func (s *state) publishesFamily(c discovery.Candidate, f family) bool {
 	isInFamily := func(addr netip.Addr) bool { return familyOf(addr.Unmap()) == f }
 	for _, g := range s.paths.Classify(c).Gateways {
 		resolved, _ := s.gateways.Host(c.Cluster, g.Hostname)

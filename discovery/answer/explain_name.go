@@ -22,11 +22,57 @@ const (
 
 // target is what a name refers to: a service, a service in one cluster, or one endpoint there.
 type target struct {
-	entry              *discovery.Entry   // has only one export if the name has a cluster
-	cluster            string             // "" unless the name has one
-	host               string             // the endpoint's host name, or ""
-	service            *discovery.Service // the whole export that the endpoint belongs to
-	hasCommonVirtualIP bool               // the cluster's virtual IP also routes to other clusters
+	entry   *discovery.Entry   // has only one export if the name has a cluster
+	cluster string             // "" unless the name has one
+	host    string             // the endpoint's host name, or ""
+	service *discovery.Service // the whole export that the endpoint belongs to
+
+	// lacksOwnVirtualIP reports that the name is for one of several clusters, and no virtual IP forwards to it alone.
+	lacksOwnVirtualIP bool
+}
+
+// resolveName resolves a name in any zone, with any prefix that the DNS plugin accepts: `_why`, a port, a topology
+// zone, a cluster, or an endpoint's host name.
+func (d *Decider) resolveName(name string) (*target, error) {
+	plain := trimUnderscorePrefix(PlainName(name))
+	labels := strings.SplitN(plain, ".", maxNameParts)
+	if len(labels) == 1 {
+		return nil, questionErrorf("name %.255q: want NAME.NAMESPACE, with or without a zone, or an alias", name)
+	}
+	if len(plain) > maxName {
+		return nil, d.unknownNameError(name, plain, labels)
+	}
+
+	// The zone is unknown, so try each position of NAME.NAMESPACE, the one with the longest prefix first.
+	for n := min(maxPrefixLabels, len(labels)-2); n >= 0; n-- {
+		prefix, rest := labels[:n], labels[n:]
+		service, namespace, zone := rest[0], rest[1], rest[2:]
+		e := d.source.Table.Lookup(discovery.MakeKey(namespace, service))
+		if e == nil {
+			continue
+		}
+		if len(prefix) == 0 {
+			return &target{entry: e}, nil
+		}
+
+		cluster := prefix[n-1]
+		switch {
+		case !d.isCluster(cluster):
+			continue
+		case e.Candidate(cluster) == nil:
+			return nil, unknownServiceErrorf("%.255q: %s does not export %s; exported by %s",
+				name, cluster, e.Key, listClusters(exportersOf(e)))
+		case len(prefix) == 1:
+			return d.clusterTarget(e, cluster), nil
+		default:
+			return d.memberTarget(name, e, prefix, zone)
+		}
+	}
+
+	if e := d.source.Table.Alias(plain); e != nil {
+		return &target{entry: e}, nil
+	}
+	return nil, d.unknownNameError(name, plain, labels)
 }
 
 // PlainName turns the other forms that Isthmus prints into a DNS name: NAMESPACE/NAME, a name with a port, or a URL.
@@ -42,79 +88,55 @@ func PlainName(name string) string {
 	return strings.TrimSuffix(name, ".")
 }
 
-// resolveName resolves a name in any zone, with any prefix that the DNS plugin accepts: `_why`, a port, a topology
-// zone, a cluster, or an endpoint's host name.
-func (d *Decider) resolveName(name string) (*target, error) {
-	// Drop everything up to the last label that starts with an underscore.
-	plain := PlainName(name)
-	if i := strings.LastIndex("."+plain, "._"); i >= 0 {
-		_, plain, _ = strings.Cut(plain[i:], ".")
+// trimUnderscorePrefix drops everything up to the last label that starts with an underscore. For example,
+// _http._tcp.web.shop becomes web.shop.
+func trimUnderscorePrefix(name string) string {
+	if start := strings.LastIndex("."+name, "._"); start >= 0 { // the added dot lets the first label match
+		_, name, _ = strings.Cut(name[start:], ".")
 	}
-	labels := strings.SplitN(plain, ".", maxNameParts)
-	if len(labels) == 1 {
-		return nil, questionErrorf("name %.255q: want NAME.NAMESPACE, with or without a zone, or an alias", name)
-	}
-	if len(plain) > maxName {
-		return nil, d.unknownNameError(name, plain, labels)
-	}
-
-	// The zone is unknown, so try each position of NAME.NAMESPACE, the one with the longest prefix first.
-	for n := min(maxPrefixLabels, len(labels)-2); n >= 0; n-- {
-		prefix, rest := labels[:n], labels[n:]
-		e := d.source.Table.Lookup(discovery.MakeKey(rest[1], rest[0]))
-		if e == nil {
-			continue
-		}
-		if len(prefix) == 0 {
-			return &target{entry: e}, nil
-		}
-		if d.isCluster(prefix[n-1]) {
-			isMCS := len(rest) > 2 && rest[2] == "svc"
-			return d.resolveInCluster(name, e, prefix, isMCS)
-		}
-	}
-
-	if e := d.source.Table.Alias(plain); e != nil {
-		return &target{entry: e}, nil
-	}
-	return nil, d.unknownNameError(name, plain, labels)
+	return name
 }
 
 func (d *Decider) isCluster(name string) bool {
 	return discovery.FindCluster(*d.source.Table.Records(), name) != nil
 }
 
-// resolveInCluster resolves a service in one cluster, or one endpoint there. prefix is `CLUSTER` or `HOST.CLUSTER`.
-// isMCS says that the zone is one of the Multi-Cluster Services API, in which all endpoints have host names.
-func (d *Decider) resolveInCluster(name string, e *discovery.Entry, prefix []string, isMCS bool) (*target, error) {
-	cluster := prefix[len(prefix)-1]
-	service := e.Candidate(cluster)
-	if service == nil {
-		return nil, unknownServiceErrorf("%.255q: %s does not export %s; exported by %s",
-			name, cluster, e.Key, listClusters(exportersOf(e)))
-	}
-
-	t := &target{cluster: cluster, hasCommonVirtualIP: len(e.Candidates) > 1}
-	key := e.Key
-	if len(prefix) == 2 {
-		t.host = prefix[0]
-		t.service = service
-		if isMCS {
-			service = withHostnames(service)
-		}
-		service = MemberOf(service, t.host)
-		if service == nil {
-			return nil, unknownServiceErrorf("%.255q: %s", name, unknownMemberText(t, e.Key))
-		}
-		key = HostKey(t.host, cluster, service)
-	}
-
+// clusterTarget returns the target for a service in one of the clusters that export it.
+func (d *Decider) clusterTarget(e *discovery.Entry, cluster string) *target {
 	i := slices.IndexFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster == cluster })
-	if own := d.ClusterEntry(e, i); own != nil && t.host == "" {
-		key = own.Key
-		t.hasCommonVirtualIP = false
+	t := &target{cluster: cluster, entry: &discovery.Entry{Key: e.Key, Candidates: []discovery.Candidate{e.Candidates[i]}}}
+
+	if own := d.ClusterEntry(e, i); own != nil {
+		t.entry.Key = own.Key // the key selects the cluster's own virtual IP instead of the service's
+	} else {
+		t.lacksOwnVirtualIP = len(e.Candidates) > 1
 	}
-	t.entry = &discovery.Entry{Key: key, Candidates: []discovery.Candidate{{Cluster: cluster, Service: service}}}
+	return t
+}
+
+// memberTarget returns the target for one endpoint of a headless service. prefix and zone are the labels before and
+// after NAME.NAMESPACE.
+func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []string) (*target, error) {
+	host, cluster := prefix[0], prefix[1]
+	t := d.clusterTarget(e, cluster)
+	t.host = host
+	t.service = e.Candidate(cluster)
+
+	// In zones of the Multi-Cluster Services API, such as svc.clusterset.local, all endpoints have host names.
+	service := t.service
+	if len(zone) > 0 && zone[0] == "svc" {
+		service = withHostnames(service)
+	}
+	member := MemberOf(service, host)
+	if member == nil {
+		return nil, unknownServiceErrorf("%.255q: %s", name, unknownMemberText(t, e.Key))
+	}
+
+	// Narrow the cluster's entry to the member.
+	t.entry.Candidates[0].Service = member
+	if host != "" || t.entry.Key == e.Key { // an empty host name keeps the cluster's own virtual IP, if there is one
+		t.entry.Key = HostKey(host, cluster, member)
+	}
 	return t, nil
 }
 
@@ -131,7 +153,7 @@ func withHostnames(s *discovery.Service) *discovery.Service {
 // unreachableReason explains why clients cannot be routed to the named cluster or endpoint. It returns "" if they can.
 func (t *target) unreachableReason(r *Route) string {
 	switch {
-	case t.host == "" && t.hasCommonVirtualIP && r.Reach == locality.ByTunnel:
+	case t.host == "" && t.lacksOwnVirtualIP && r.Reach == locality.ByTunnel:
 		return "the virtual IP routes to every cluster that exports the service: " +
 			"add the service to import.perCluster in watcher.yaml, or query the name without the cluster"
 	case t.host == "" || r.ReachesMember(t.service):

@@ -5,7 +5,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // Some of a gateway's ports may be down, because of a firewall or a dead backend. Such ports are called closed.
@@ -87,39 +86,4 @@ func servedElsewhere(e *discovery.Entry, routes []Route, candidates []locality.C
 		}
 	}
 	return false
-}
-
-// portScope says which of a service's ports clients expect to find in every cluster.
-type portScope int
-
-const (
-	portsOfVirtualIP portScope = iota // all ports
-	portsOfGateways                   // not those that exist only because a virtual IP translates their number
-)
-
-// missingPort returns a port that a cluster lacks, and another cluster that serves it, or nil. It ignores metrics
-// ports, and the ports of the local cluster if clients reach that without the virtual IP.
-func (d *Decision) missingPort(cluster int, scope portScope) (port *discovery.Port, servedBy string) {
-	for i, c := range d.Entry.Candidates {
-		if i == cluster || i == d.virtual.directCluster || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
-			continue
-		}
-
-		translated := route.TranslatedPorts(c.Service)
-		for j := range c.Service.Ports {
-			p := &c.Service.Ports[j]
-			isExpected := !p.Metrics() && (scope == portsOfVirtualIP || translated[*p] == 0)
-			if isExpected && d.Routes[i].Port(p) != 0 && !d.servesPort(cluster, p) {
-				return p, c.Cluster
-			}
-		}
-	}
-	return nil, ""
-}
-
-// servesPort reports whether clients can reach a port with the protocol and number of p in a cluster.
-func (d *Decision) servesPort(cluster int, p *discovery.Port) bool {
-	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(o discovery.Port) bool {
-		return o.Protocol == p.Protocol && o.Port == p.Port && d.Routes[cluster].Port(&o) != 0
-	})
 }

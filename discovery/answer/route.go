@@ -2,7 +2,6 @@ package answer
 
 import (
 	"cmp"
-	"math/bits"
 	"net"
 	"net/netip"
 	"slices"
@@ -33,14 +32,6 @@ type Route struct {
 	hasFailedFamily bool
 }
 
-// weightedGateway is the weight and the addresses of one gateway.
-type weightedGateway struct {
-	weight uint64
-	v4, v6 []net.IP
-}
-
-func (g *weightedGateway) addressesIn(f family) []net.IP { return ofFamily(f, g.v4, g.v6) }
-
 // NewRoute returns a route to the deduplicated addresses. Without any, its Reach is NoAddress.
 func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	r := Route{Reach: locality.NoAddress}
@@ -66,7 +57,7 @@ func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	return r
 }
 
-// routeOf returns what answers need of a path. A route through the tunnel has no address: clients get the virtual IP.
+// routeOf converts a path to a route. A route through the tunnel has no address, because clients get the virtual IP.
 func routeOf(p *route.Path) Route {
 	switch p.Reach {
 	case locality.ByService, locality.ByEndpoint:
@@ -82,6 +73,7 @@ func routeOf(p *route.Path) Route {
 	}
 }
 
+// gatewayRoute returns the route through a cluster's gateways. Each hop is one address of a gateway.
 func gatewayRoute(hops []route.Hop, closedPorts []uint16) Route {
 	addrs := make([]netip.Addr, len(hops))
 	weightsDiffer := false
@@ -93,80 +85,10 @@ func gatewayRoute(hops []route.Hop, closedPorts []uint16) Route {
 	r := NewRoute(locality.ByGateway, addrs)
 	r.gatewayPort = hops[0].Gateway.Port // all hops of a path use the same ports
 	r.closedPorts = closedPorts
-	if !weightsDiffer {
-		return r
-	}
-
-	// The hops of one gateway are adjacent.
-	for start := 0; start < len(hops); {
-		gateway := hops[start].Gateway
-		end := start + 1
-		for end < len(hops) && hops[end].Gateway == gateway {
-			end++
-		}
-
-		part := NewRoute(locality.ByGateway, addrs[start:end])
-		r.weighted = append(r.weighted, weightedGateway{weight: weightOf(gateway), v4: part.V4, v6: part.V6})
-		start = end
+	if weightsDiffer {
+		r.weighted = groupByGateway(hops, addrs)
 	}
 	return r
-}
-
-func weightOf(g *discovery.Gateway) uint64 { return uint64(max(g.Weight, 1)) }
-
-// Addresses returns the addresses of a family for one answer, usually all of them. If the gateways' weights differ, it
-// draws one gateway by weight: clients reorder what they get, so the others must not be in the answer.
-func (r *Route) Addresses(v6 bool, random func() uint64) []net.IP {
-	f := family(v6)
-	if r.weighted == nil {
-		return r.addressesIn(f)
-	}
-
-	var total uint64
-	for i := range r.weighted {
-		if len(r.weighted[i].addressesIn(f)) > 0 {
-			total += r.weighted[i].weight
-		}
-	}
-
-	draw, _ := bits.Mul64(random(), total) // uniform in [0, total), as in locality.Plan.Pick
-	for i := range r.weighted {
-		addrs := r.weighted[i].addressesIn(f)
-		if len(addrs) == 0 {
-			continue
-		}
-		if draw < r.weighted[i].weight {
-			return addrs
-		}
-		draw -= r.weighted[i].weight
-	}
-	return nil
-}
-
-// AddressesFor returns the addresses of a family for a client with affinity, and the index of the one it sticks to, or
-// -1. client is a hash from [locality.ClientHash]. Few clients move when addresses are added or removed. It does not
-// allocate.
-func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) {
-	f := family(v6)
-	kept = -1
-	draw := locality.DrawFor(client)
-	consider := func(ips []net.IP, weight uint64) {
-		for i, ip := range ips {
-			addr, _ := netip.AddrFromSlice(ip)
-			// The addresses of a gateway share its weight. Better takes the inverse of each one's part.
-			if draw.Better(locality.ClientHash(addr), float64(len(ips))/float64(weight)) {
-				addrs, kept = ips, i
-			}
-		}
-	}
-
-	if r.weighted == nil {
-		consider(r.addressesIn(f), 1)
-	}
-	for i := range r.weighted {
-		consider(r.weighted[i].addressesIn(f), r.weighted[i].weight)
-	}
-	return addrs, kept
 }
 
 func (r *Route) addressesIn(f family) []net.IP { return ofFamily(f, r.V4, r.V6) }
@@ -186,7 +108,7 @@ func (r *Route) Port(p *discovery.Port) uint16 {
 	return port
 }
 
-// mappedPort is like Port but ignores health.
+// mappedPort translates a service port to that of the endpoints or gateways, whether or not it is up.
 func (r *Route) mappedPort(p *discovery.Port) uint16 {
 	switch {
 	case r.Reach != locality.ByGateway:

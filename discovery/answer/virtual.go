@@ -16,8 +16,8 @@ import (
 type virtualIPUse struct {
 	// route has the virtual IP in the families in which DNS returns it.
 	route Route
-	// directCluster is the index of the local cluster, whose own Service clients normally get instead of the virtual IP.
-	// It is noCluster if no cluster is such an exception.
+	// directCluster is the index of the local cluster if the virtual IP forwards only to remote ones, as it normally does.
+	// Clients then connect directly to the local Service. Otherwise it is noCluster.
 	directCluster int
 	// perRequest reports that the virtual IP forwards to the tunnel, which routes each HTTP request.
 	perRequest bool
@@ -33,7 +33,7 @@ func (d *Decision) NeedsVirtualIP() bool {
 	return d.planNeedsVirtualIP(d.V4) || d.planNeedsVirtualIP(d.V6)
 }
 
-// chooseVirtualIP sets d.virtual.
+// chooseVirtualIP decides in which IP families DNS returns the virtual IP, and records the result in d.virtual.
 func (d *Decision) chooseVirtualIP(s *state, in *inputs) {
 	d.virtual = virtualIPUse{directCluster: noCluster}
 	clientsAreElsewhere := in.viewer.Cluster != s.viewer.Cluster // as with `isthmus explain --from`
@@ -91,42 +91,22 @@ func (d *Decision) planNeedsVirtualIP(plan *locality.Plan) bool {
 	return false
 }
 
-// portsDiffer reports whether a cluster listens on other ports than the service, or lacks one that another cluster serves.
-func (d *Decision) portsDiffer(cluster int) bool {
-	ports := d.Entry.Candidates[cluster].Service.Ports
-	for i := range ports {
-		if port := d.Routes[cluster].Port(&ports[i]); port != 0 && port != ports[i].Port {
-			return true
-		}
-	}
-
-	missing, _ := d.missingPort(cluster, portsOfVirtualIP)
-	return missing != nil
-}
-
-// restrictToVirtualIPFamily returns the plans V4 and V6, corrected for a virtual IP that has only one family. For
-// example, if it has only IPv4, AAAA queries must not resolve to gateways that listen on the wrong ports.
-func (d *Decision) restrictToVirtualIPFamily(in *inputs) (v4, v6 *locality.Plan) {
-	restrict := func(f family) *locality.Plan {
-		plan := d.planWithin(f)
-		virtualIPLacksFamily := d.HasVirtualIP() && !d.virtual.route.hasAddress(f)
-		if virtualIPLacksFamily && d.planNeedsVirtualIP(plan) {
-			return d.planWithoutRemotes(f, in)
-		}
+// restrictToVirtualIP returns the plan within a family, corrected for a virtual IP that lacks this family. For example,
+// if the virtual IP has only IPv4, AAAA queries must not resolve to gateways that listen on the wrong ports.
+func (d *Decision) restrictToVirtualIP(f family, in *inputs) *locality.Plan {
+	plan := d.planWithin(f)
+	virtualIPLacksFamily := d.HasVirtualIP() && !d.virtual.route.hasAddress(f)
+	if !virtualIPLacksFamily || !d.planNeedsVirtualIP(plan) {
 		return plan
 	}
-	return restrict(ipv4), restrict(ipv6)
-}
 
-// planWithoutRemotes returns the plan for the family that the virtual IP lacks. It is empty, unless the local cluster
-// is selected and has only that family: the name would then resolve in neither.
-func (d *Decision) planWithoutRemotes(f family, in *inputs) *locality.Plan {
 	local := d.virtual.directCluster
 	isLocalSelected := local != noCluster && d.All.Verdicts[local].In
 	if !isLocalSelected || d.Routes[local].hasAddress(f.other()) {
-		return emptyPlan
+		return emptyPlan // clients use the other family
 	}
 
+	// The local Service is selected and has only this family. Keep it, or the name would resolve in neither.
 	candidates := slices.Clone(in.candidates)
 	for i := range candidates {
 		if i != local {
