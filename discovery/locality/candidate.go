@@ -15,10 +15,11 @@ type Candidate struct {
 	Ready, Total uint32 // endpoints; a Total below Ready counts as Ready
 	Weight       uint32 // per ready endpoint, relative to other clusters; 0 means 1
 
+	// Reach is the path from the viewer to the cluster.
 	Reach Reach
-	// Gateway is used only if Reach is ByGateway or ByTunnel.
+	// Gateway is the result of the health checks. It is used only if Reach is ByGateway or ByTunnel.
 	Gateway Gateway
-	// Health adds evidence other than the checks of this gateway, such as those of its neighbours.
+	// Health can mark the path as down regardless of Gateway, for example because neighbouring gateways are down.
 	Health pathhealth.Health
 	// Freshness indicates whether the candidate's record may be stale. It is ignored for the local cluster, whose
 	// watchers deliver all records.
@@ -30,19 +31,20 @@ type Candidate struct {
 	// NoBand if there is none.
 	Band Band
 
-	// Drained makes the decision as if the cluster did not exist. For a drain by an operator, set Spare instead.
+	// Drained makes Decide ignore the cluster, as if it did not exist. Despite its name, it is not an operator's drain.
 	Drained bool
 	// Spare reports that an operator has drained the candidate: it gets traffic only if no other candidate is
 	// available.
 	Spare bool
-	// Priority comes before the tiers: only the candidates with the lowest number that can serve get traffic.
+	// Priority is the export's isthmus.dev/priority annotation. Of the candidates that can serve, only those with the
+	// lowest number get traffic, however near the others are.
 	Priority uint32
 	// Holds reports that the service's owner has delayed the failover. The candidate then counts as fully ready,
 	// even without a ready endpoint.
 	Holds bool
 }
 
-// IsDown reports whether the path to the candidate does not work, by any evidence.
+// IsDown reports whether the path to the candidate is down, according to Gateway or Health.
 func (c *Candidate) IsDown() bool {
 	isGatewayDown := c.Reach.Remote() && c.Gateway == GatewayDown
 	return c.Health.IsDown || isGatewayDown

@@ -18,6 +18,43 @@ type destination struct {
 	text    string // as written, for explanations
 }
 
+// splitByDistributeRule divides the answers among the destinations. It returns false if the viewer has no distribute
+// rule, or if the rule matches no eligible candidate.
+func (d *decision) splitByDistributeRule() (answerSplit, bool) {
+	if len(d.destinations) == 0 {
+		return answerSplit{}, false
+	}
+	split := d.groupCandidates(byDistributeRule, groupsPerDestination*len(d.destinations))
+
+	// A destination's score is its percentage times its health: the 40 and the 20 in the example above.
+	scores := make([]uint64, len(d.destinations))
+	var totalScore uint64
+	for i := range d.destinations {
+		health := split.destinationHealth(i, d.spillBelow)
+		scores[i] = uint64(d.destinations[i].percent) * (health / scoreHeadroom)
+		totalScore += scores[i]
+	}
+	if totalScore == 0 {
+		return answerSplit{}, false
+	}
+
+	// Cut the range from 0 to 100 % into one piece for each destination, in proportion to the scores.
+	var scoreSoFar, start uint64
+	for i, score := range scores {
+		scoreSoFar += score
+		end := scale(hundredPercent, scoreSoFar, totalScore) // 100 % × scoreSoFar / totalScore
+
+		// Divide the piece between the destination's regular and demoted group.
+		spill(split.destinationGroups(i), start, end-start, d.spillBelow)
+		start = end
+	}
+	return split, true
+}
+
+// scoreHeadroom keeps the sum of the scores within 64 bits. A health is a fixed-point number of up to 2^62, and this
+// divisor exceeds the percentages of 100 destinations with 100 % each.
+const scoreHeadroom = 1 << 14
+
 // The clusters of a destination form two groups. The second gets answers only if the first has too few ready endpoints.
 // All groups are in one slice: [us-west1 regular, us-west1 demoted, us-east1 regular, us-east1 demoted].
 const (
@@ -26,64 +63,10 @@ const (
 	groupsPerDestination
 )
 
-// splitByDistributeRule gives each group its load, which is its part of all answers. It returns false if the viewer has
-// no distribute rule, or if the rule matches no eligible candidate.
-func (d *decision) splitByDistributeRule() (answerSplit, bool) {
-	if len(d.destinations) == 0 {
-		return answerSplit{}, false
-	}
-	split := d.groupCandidates(byDistributeRule, groupsPerDestination*len(d.destinations))
-
-	weights := make([]uint64, len(d.destinations))
-	var totalWeight uint64
-	for i := range d.destinations {
-		weights[i] = effectiveWeight(d.destinations[i].percent, split.destinationGroups(i), d.spillBelow)
-		totalWeight += weights[i]
-	}
-	if totalWeight == 0 {
-		return answerSplit{}, false
-	}
-
-	// Scaling the running sum, instead of each weight, makes the rounded loads add up exactly.
-	var weightSoFar, assigned uint64
-	for i, weight := range weights {
-		weightSoFar += weight
-		load := scale(hundredPercent, weightSoFar, totalWeight) - assigned
-		spill(split.destinationGroups(i), assigned, load, d.spillBelow) // divides the load between the two groups
-		assigned += load
-	}
-	return split, true
-}
-
-// effectiveWeight multiplies a destination's percentage by the combined health of its two groups.
-func effectiveWeight(percent uint32, pair []group, spillBelow uint32) uint64 {
-	combined := group{
-		ready: pair[regularGroup].ready + pair[demotedGroup].ready,
-		total: pair[regularGroup].total + pair[demotedGroup].total,
-	}
-
-	// A health takes up to 62 bits. It gives up some precision, so that the sum of all products fits 64 bits.
-	const percentBits = 14 // enough for 100 destinations of 100 % each
-	return uint64(percent) * (combined.health(spillBelow) >> percentBits)
-}
-
 // destinationGroups returns the regular and the demoted group of the destination with the given index.
 func (s answerSplit) destinationGroups(index int) []group {
 	first := groupsPerDestination * index
 	return s.groups[first : first+groupsPerDestination]
-}
-
-// noDestination is the destination index of a candidate that no pattern matches.
-const noDestination = -1
-
-// matchDestination returns the index of the first destination that matches a locality, or noDestination.
-func matchDestination(destinations []destination, l discovery.Locality) int {
-	for i := range destinations {
-		if destinations[i].pattern.Match(l) {
-			return i
-		}
-	}
-	return noDestination
 }
 
 // destinationGroupIndex returns the index of a candidate's group in the slice of all groups.
@@ -97,15 +80,25 @@ func destinationGroupIndex(place *placement) int {
 	return groupsPerDestination*place.destination + regularGroup
 }
 
-// basisPoints converts a candidate's weight within its group to 1/10,000 of all answers, so that it can be compared
-// across destinations. For example, each of two equal clusters in "us-west1/*: 80" gets 4,000. The minimum is 1.
-func (s answerSplit) basisPoints(place *placement, weight uint64) uint64 {
-	pair := s.destinationGroups(place.destination)
-	destinationLoad := pair[regularGroup].load + pair[demotedGroup].load
-	groupWeight := s.groups[destinationGroupIndex(place)].weight
-	candidateLoad := scale(destinationLoad, weight, groupWeight)
+// destinationHealth returns the health of a destination's two groups together, from 0 to hundredPercent.
+func (s answerSplit) destinationHealth(index int, spillBelow uint32) uint64 {
+	var combined group
+	for _, g := range s.destinationGroups(index) {
+		combined.ready += g.ready
+		combined.total += g.total
+	}
+	return combined.health(spillBelow)
+}
 
-	halfPoints := scale(2*10_000, candidateLoad, hundredPercent)
-	rounded := (halfPoints + 1) / 2
-	return max(rounded, 1)
+// noDestination is the destination index of a candidate that no pattern matches.
+const noDestination = -1
+
+// matchDestination returns the index of the first destination that matches a locality, or noDestination.
+func matchDestination(destinations []destination, l discovery.Locality) int {
+	for i := range destinations {
+		if destinations[i].pattern.Match(l) {
+			return i
+		}
+	}
+	return noDestination
 }

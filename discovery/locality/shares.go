@@ -8,7 +8,7 @@ import (
 
 // This file is the step of Decide that sorts the candidates into groups, and gives each group its part of the answers.
 // Normally a group is a tier: the clusters that are equally near to the viewer. A group's part depends on its health,
-// which follows from how many of its endpoints are ready.
+// which is the ratio of its ready endpoints to all of its endpoints, compared with the policy's spillBelow.
 
 // answerSplit is the division of all answers among groups of candidates.
 type answerSplit struct {
@@ -23,17 +23,6 @@ const (
 	byTier           splitBasis = iota // the tiers, the nearest first
 	byDistributeRule                   // the destinations of a distribute rule, such as "us-west1/*: 80"
 )
-
-// noGroup is the group index of a candidate that a distribute rule does not match.
-const noGroup = -1
-
-// groupIndex returns the index of a candidate's group in s.groups, or noGroup.
-func (s answerSplit) groupIndex(place *placement) int {
-	if s.basis == byDistributeRule {
-		return destinationGroupIndex(place)
-	}
-	return place.rank
-}
 
 // splitAnswers divides the answers by the viewer's distribute rule, if one applies. Otherwise the nearest tier takes as
 // many as its health allows, and the rest spills to the following tiers.
@@ -59,7 +48,7 @@ func (d *decision) groupCandidates(basis splitBasis, groupCount int) answerSplit
 		}
 
 		g := &split.groups[index]
-		g.total += c.reachableEndpoints()
+		g.total += c.expectedEndpoints()
 		if place.role == roleEligible {
 			ready, _ := c.endpoints()
 			g.ready += ready
@@ -69,29 +58,44 @@ func (d *decision) groupCandidates(basis splitBasis, groupCount int) answerSplit
 	return split
 }
 
-// countsTowardsHealth reports whether a candidate affects the health of its group. A cluster that has failed does, so
-// that its neighbours are not overloaded. One that is left out on purpose, or is not checked yet, does not.
-func (d *decision) countsTowardsHealth(c *Candidate, place *placement) bool {
-	hasActivePriority := c.Priority == d.eligible.priority // only one isthmus.dev/priority serves at a time
-	if c.isIgnored() || !hasActivePriority {
-		return false
-	}
+// noGroup is the group index of a candidate that a distribute rule does not match.
+const noGroup = -1
 
-	hasFailed := place.impairment != checkPending && place.impairment != drainedByOperator
-	return place.role == roleEligible || hasFailed
+// groupIndex returns the index of a candidate's group in s.groups, or noGroup.
+func (s answerSplit) groupIndex(place *placement) int {
+	if s.basis == byDistributeRule {
+		return destinationGroupIndex(place)
+	}
+	return place.rank
 }
 
-// reachableEndpoints returns how many of a candidate's endpoints count towards its group's total. They count if
-// clients can reach them, or probably will again: the gateway is down, its host name is not resolved yet, or no
-// endpoint is ready. If permanently unreachable endpoints counted, their tier would spill traffic forever.
-func (c *Candidate) reachableEndpoints() uint64 {
+// countsTowardsHealth reports whether a candidate's endpoints affect the health of its group.
+func (d *decision) countsTowardsHealth(c *Candidate, place *placement) bool {
+	switch {
+	case place.role == roleEligible:
+		return true
+	case c.isIgnored(), place.impairment == drainedByOperator:
+		return false // it is left out on purpose
+	case c.Priority != d.eligible.priority:
+		return false // only the clusters with one value of isthmus.dev/priority serve at a time
+	case place.impairment == checkPending:
+		return false // its health is not known yet
+	}
+
+	// The cluster has failed. Its endpoints count as not ready, so that the rest of its group is not overloaded.
+	return true
+}
+
+// expectedEndpoints returns how many endpoints a candidate would offer if it were healthy. That is 0 if clients have no
+// path to it even then, because its tier would otherwise spill traffic forever.
+func (c *Candidate) expectedEndpoints() uint64 {
 	ready, total := c.endpoints()
-	lacksAddress := c.Reach == NoAddress && ready > 0
 	lacksPath := c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoTunnel
+	lacksAddress := c.Reach == NoAddress && ready > 0 // with none ready, an address may appear when one recovers
 	if lacksPath || lacksAddress {
 		return 0
 	}
-	return total
+	return total // also during a temporary fault, such as a gateway that is down or not resolved yet
 }
 
 // weight returns a candidate's weight inside its group: the sum of the weights of its ready endpoints.

@@ -87,3 +87,9 @@ func scaleRoundingUp(x, num, den uint64) uint64 {
 	q, remainder := bits.Div64(hi, lo, den)
 	return q + min(remainder, 1)
 }
+
+// scaleRoundingToNearest returns x × num / den, rounded to the nearest integer. x and the result must fit 63 bits.
+func scaleRoundingToNearest(x, num, den uint64) uint64 {
+	halves := scale(2*x, num, den)
+	return (halves + 1) / 2
+}

@@ -11,8 +11,8 @@ import (
 type Verdict struct {
 	// Tier is the kind of the candidate's tier. TierOut means that it is not eligible now.
 	Tier Tier
-	// Priority is the place of its tier, less than MaxPriorities. Lower ones are used first.
-	// SRV records of standbys have this priority. It is not the same as Candidate.Priority.
+	// Priority is the rank of its tier, less than MaxPriorities. Lower ones are used first. SRV records of standbys
+	// have this priority. Candidate.Priority is a different number: the isthmus.dev/priority annotation.
 	Priority int
 	// Weight is its weight inside its tier, 0 if it is out.
 	Weight uint64
@@ -32,13 +32,13 @@ type Verdict struct {
 
 	frozen    bool // stale, but not demoted, because most clusters' heartbeats stopped together
 	keepsTier bool // missing heartbeats do not demote it; from Candidate.Health
-	outranked bool // on standby because of its priority number
+	outranked bool // on standby because of its isthmus.dev/priority annotation
 }
 
 // setVerdicts completes each candidate's verdict. split has the load (the part of all answers) of each group of
 // candidates. Without a distribute rule, a group is a tier: the clusters that are equally near.
 func (d *decision) setVerdicts(split answerSplit) {
-	firstLoaded := slices.IndexFunc(split.groups, func(g group) bool { return g.load > 0 })
+	nearestServingRank := slices.IndexFunc(split.groups, func(g group) bool { return g.load > 0 })
 	for i := range d.verdicts {
 		v := &d.verdicts[i]
 		place := &d.placements[i]
@@ -54,21 +54,26 @@ func (d *decision) setVerdicts(split answerSplit) {
 		v.Reason = ReasonStandby
 
 		switch {
+		case place.role == roleEligible && split.basis == byTier:
+			d.setByTier(v, place, split, nearestServingRank)
+		case place.role == roleEligible:
+			d.setByDistributeRule(v, place, split)
 		case place.role == roleOutranked:
 			d.setOutranked(v, d.candidates[i].Priority)
 		case place.role == roleSecondaryPorts: // the main port of its gateway is down
 			v.Reason = ReasonPartly
-		case split.basis == byDistributeRule:
-			d.setDistributed(v, place, split)
-		default:
-			reason := ReasonSpill
-			if place.rank == firstLoaded {
-				reason = ReasonChosen
-			}
-			v.takeShare(split.groups[place.rank], reason, place.impairment)
-			v.Detail = d.tierDetail(v, place)
 		}
 	}
+}
+
+// setByTier completes the verdict of an eligible candidate in the usual case, where the nearest tiers get the answers.
+func (d *decision) setByTier(v *Verdict, place *placement, split answerSplit, nearestServingRank int) {
+	reason := ReasonChosen
+	if place.rank != nearestServingRank {
+		reason = ReasonSpill // it gets only the answers that nearer tiers cannot take
+	}
+	v.takeShare(split.groups[place.rank], reason, place.impairment)
+	v.Detail = d.tierDetail(v, place)
 }
 
 // takeShare gives a candidate its part of its group's load, by weight. If the group has no load, the candidate stays on
@@ -80,11 +85,15 @@ func (v *Verdict) takeShare(g group, reason Reason, problem impairment) {
 
 	v.In = true
 	v.Reason = cmp.Or(noAlternativeReason(problem), reason)
-	v.Share = float64(g.load) / hundredPercent * (float64(v.Weight) / float64(g.weight))
+
+	groupShare := float64(g.load) / hundredPercent
+	partOfGroup := float64(v.Weight) / float64(g.weight)
+	v.Share = groupShare * partOfGroup
 }
 
-// setDistributed completes the verdict of an eligible candidate under a distribute rule.
-func (d *decision) setDistributed(v *Verdict, place *placement, split answerSplit) {
+// setByDistributeRule completes the verdict of an eligible candidate under a distribute rule, which gives
+// percentages to destinations, as in "us-west1/*: 80".
+func (d *decision) setByDistributeRule(v *Verdict, place *placement, split answerSplit) {
 	if place.destination == noDestination {
 		v.Reason = ReasonUnmatched
 		return
@@ -102,17 +111,32 @@ func (d *decision) setDistributed(v *Verdict, place *placement, split answerSpli
 	}
 }
 
+// basisPoints converts a candidate's weight within its group to 1/10,000 of all answers, so that it can be compared
+// across destinations. For example, each of two equal clusters in "us-west1/*: 80" gets 4,000. The minimum is 1.
+func (s answerSplit) basisPoints(place *placement, weight uint64) uint64 {
+	var destinationLoad uint64
+	for _, g := range s.destinationGroups(place.destination) {
+		destinationLoad += g.load
+	}
+
+	groupWeight := s.groups[destinationGroupIndex(place)].weight
+	candidateLoad := scale(destinationLoad, weight, groupWeight) // destinationLoad × weight / groupWeight
+	return max(scaleRoundingToNearest(10_000, candidateLoad, hundredPercent), 1)
+}
+
 // setOutranked completes the verdict of a candidate that is on standby because its isthmus.dev/priority annotation is
 // higher than that of the eligible clusters. Such candidates come after all tiers, in the order of their annotations.
 func (d *decision) setOutranked(v *Verdict, annotation uint32) {
-	var ahead []uint32 // the distinct annotations of the standbys that come before this one
+	var ahead []uint32 // for example, [2, 3] if the annotations are 1 (eligible), 2, 2, 3, and 5 (this candidate)
 	for _, c := range d.candidates {
-		if c.Priority > d.eligible.priority && c.Priority < annotation && !slices.Contains(ahead, c.Priority) {
+		isAhead := d.eligible.priority < c.Priority && c.Priority < annotation
+		if isAhead && !slices.Contains(ahead, c.Priority) {
 			ahead = append(ahead, c.Priority)
 		}
 	}
 
-	v.Priority = min(len(d.order.tiers())+len(ahead), MaxPriorities-1)
+	rank := len(d.order.tiers()) + len(ahead)
+	v.Priority = min(rank, MaxPriorities-1)
 	v.outranked = true
 	v.Detail = fmt.Sprintf("isthmus.dev/priority: %d", annotation)
 }
