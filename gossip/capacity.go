@@ -18,7 +18,8 @@ const (
 	// replacements, and three such rollouts within deadRetention.
 	maxPerCluster = 16
 
-	// deadRetention is how long a dead member counts against these limits: memberlist holds it that long.
+	// deadRetention is how long memberlist remembers a lost member, which is one that has died or left. During that
+	// time, the member still counts against these limits.
 	deadRetention = 2 * deadTime
 )
 
@@ -27,23 +28,23 @@ func (r *roster) admit(name string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if _, ok := r.live[name]; ok || name == r.self || r.isSendingLocked(name) {
+	if _, ok := r.live[name]; ok || name == r.self || r.sentRecentlyLocked(name) {
 		return true
 	}
 	if m, ok := r.lost[name]; ok && time.Since(m.since) < deadRetention {
-		return true // memberlist still holds it
+		return true // it is counted already
 	}
 	return r.hasCapacityLocked(ClusterOf(name))
 }
 
 // hasCapacityLocked reports whether the pool and a cluster can take one more member. It counts the live members,
-// and the lost (dead) ones that memberlist still holds.
+// and the lost ones that memberlist still remembers.
 func (r *roster) hasCapacityLocked(cluster string) bool {
 	var inPool, inCluster int
-	clusterSuffix := "." + cluster
+	clusterSuffix := "." + cluster // names are "<watcher>.<cluster>"
 	count := func(other string) {
 		inPool++
-		if strings.HasSuffix(other, clusterSuffix) && !r.isSendingLocked(other) {
+		if strings.HasSuffix(other, clusterSuffix) && !r.sentRecentlyLocked(other) {
 			inCluster++
 		}
 	}
@@ -60,23 +61,28 @@ func (r *roster) hasCapacityLocked(cluster string) bool {
 	return inPool < MaxMembers && inCluster < maxPerCluster
 }
 
-// findEvictableLocked returns the lost member to forget after a cluster has lost one more, if there are too many. That
-// is the cluster's oldest lost member, or the oldest of any cluster if the whole pool is over its limit.
-func (r *roster) findEvictableLocked(cluster string) (oldest string, isOverLimit bool) {
-	clusterSuffix := "." + cluster
-	isPoolOverLimit := len(r.lost) > MaxMembers
+// limitLostLocked forgets the member that was lost longest ago, if there are too many lost members. It is called after
+// the given cluster has lost one.
+func (r *roster) limitLostLocked(cluster string) {
+	// Normally a cluster displaces only its own members. If the whole list is full, those of all clusters count.
+	isListFull := len(r.lost) > MaxMembers
 
-	evictable := 0
+	var oldest string
+	count := 0
+	clusterSuffix := "." + cluster
 	for name, m := range r.lost {
-		isInScope := isPoolOverLimit || strings.HasSuffix(name, clusterSuffix)
-		if r.isSendingLocked(name) || !isInScope {
+		if r.sentRecentlyLocked(name) {
 			continue
 		}
-
-		evictable++
-		if evictable == 1 || m.since.Before(r.lost[oldest].since) {
-			oldest = name
+		if isListFull || strings.HasSuffix(name, clusterSuffix) {
+			count++
+			if count == 1 || m.since.Before(r.lost[oldest].since) {
+				oldest = name
+			}
 		}
 	}
-	return oldest, evictable > maxPerCluster
+
+	if count > maxPerCluster {
+		r.forgetLocked(oldest)
+	}
 }

@@ -3,7 +3,6 @@ package gossip
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
-	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
@@ -26,10 +24,6 @@ const (
 	// loadBalancerRejoinInterval applies after a join through an address that no member advertises, such as a load
 	// balancer's. Joining again would find the same members, unless a cluster has lost all of its watchers.
 	loadBalancerRejoinInterval = 8 * rejoinInterval
-
-	// firstRetry is the initial backoff while no remote cluster is known. It is short because clusters often start
-	// together.
-	firstRetry = 250 * time.Millisecond
 
 	// lostPerRound is how many lost members are tried in a round, so that a
 	// thousand of them don't cost a thousand connections every 15 s.
@@ -59,81 +53,46 @@ func (p *Pool) keepJoined(ctx context.Context) {
 	}
 }
 
-// retryLoop calls try until ctx ends, and waits for the duration that it returns. While no remote cluster is known, it
-// backs off from firstRetry instead.
-func (p *Pool) retryLoop(ctx context.Context, try func(context.Context) time.Duration) {
-	isolatedRounds := 0
-	for ctx.Err() == nil {
-		wait := try(ctx)
-		if p.isIsolated() {
-			wait = min(backoff.Delay(firstRetry, rejoinInterval, isolatedRounds), wait)
-			isolatedRounds++
-		} else {
-			isolatedRounds = 0
-		}
-		p.sleepUnlessClusterLost(ctx, wait)
-	}
-}
-
-// sleepUnlessClusterLost sleeps in steps of rejoinInterval. It returns early if a cluster has lost all of its watchers,
-// because their replacements may not know our address.
-func (p *Pool) sleepUnlessClusterLost(ctx context.Context, wait time.Duration) {
-	for ctx.Err() == nil && wait > 0 {
-		backoff.Sleep(ctx, jitter(min(wait, rejoinInterval)))
-		wait -= rejoinInterval
-		if p.roster.recentlyLostCluster() {
-			return
-		}
-	}
-}
-
-// isIsolated reports whether no remote cluster is known.
-func (p *Pool) isIsolated() bool {
-	own := ClusterOf(p.cfg.Name)
-	return !slices.ContainsFunc(p.Members(), func(m Member) bool { return m.Cluster != own })
-}
-
-// jitter returns 75 to 125 % of a wait, so that members that were cut off together
-// don't come back together.
-func jitter(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }
-
-// trySeed joins through all addresses of a seed that no live member advertises,
-// and returns when to do so again.
+// trySeed joins through a seed, records the result for Findings, and returns how long to wait before the next attempt.
 func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
-	addrs, err := p.resolve(ctx, s.hostport, lookup.Timeout)
-	live := p.roster.liveAddrs()
-	var targets []string
-	for _, a := range addrs {
-		if !live[a] {
-			targets = append(targets, a.String())
-		}
-	}
-
-	// A seed is unreachable only if all of its addresses are.
-	failed := p.joinAll(targets)
-	if err == nil && len(failed) == len(addrs) {
-		err = failed[0]
-		if targets[0] == s.hostport {
-			err = errors.Unwrap(err) // the seed is an IP address, which the error need not repeat
-		}
-	}
+	addrs, err := p.resolve(ctx, s.hostport, lookup.Timeout) // returns an error or at least one address
+	targets := p.withoutLiveMembers(addrs)
+	failures := p.joinAll(targets)
 	if ctx.Err() != nil {
 		return 0
 	}
 
+	failedAtAllAddrs := len(addrs) > 0 && len(failures) == len(addrs)
+	if failedAtAllAddrs {
+		err = failures[0] // reads "IP:port: cause"
+		if seedIsIP := targets[0] == s.hostport; seedIsIP {
+			err = errors.Unwrap(err) // keep only the cause, because reports name the seed anyway
+		}
+	}
 	s.setResult(addrs, err)
 	if err != nil {
 		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", err.Error())
 	}
 
-	joinedThroughBalancer := len(targets) > 0 && len(failed) == 0
-	if joinedThroughBalancer {
+	// An address that works although no known member advertises it probably belongs to a load balancer.
+	if len(targets) > 0 && len(failures) == 0 {
 		return loadBalancerRejoinInterval
 	}
 	return rejoinInterval
 }
 
-// tryLost joins through some lost members.
+// withoutLiveMembers returns the addresses that no live member advertises. Joining through the others is unnecessary.
+func (p *Pool) withoutLiveMembers(addrs []netip.AddrPort) (targets []string) {
+	live := p.roster.liveAddrs()
+	for _, a := range addrs {
+		if !live[a] {
+			targets = append(targets, a.String())
+		}
+	}
+	return targets
+}
+
+// tryLost joins through some lost members, and returns how long to wait before the next round.
 func (p *Pool) tryLost(context.Context) time.Duration {
 	n := lostPerRound
 	if p.isIsolated() {

@@ -39,10 +39,7 @@ type lostMember struct {
 func (r *roster) addLostLocked(name string, m lostMember) {
 	r.lost[name] = m
 	r.markChangedLocked()
-
-	if oldest, isOverLimit := r.findEvictableLocked(ClusterOf(name)); isOverLimit {
-		r.forgetLocked(oldest)
-	}
+	r.limitLostLocked(ClusterOf(name))
 }
 
 // forgetLocked removes a lost member.
@@ -69,7 +66,7 @@ func (r *roster) markSeen(name string) (revived bool) {
 	return true
 }
 
-func (r *roster) isSendingLocked(name string) bool {
+func (r *roster) sentRecentlyLocked(name string) bool {
 	at, ok := r.lastSeen[name]
 	return ok && time.Since(at) < sendingWindow
 }
@@ -107,10 +104,10 @@ func (r *roster) sampleLost(n int) []Peer {
 
 // expireLocked ends the revival of members that have stopped sending, and forgets those that were lost too long ago.
 func (r *roster) expireLocked() {
-	maps.DeleteFunc(r.lastSeen, func(name string, _ time.Time) bool { return !r.isSendingLocked(name) })
+	maps.DeleteFunc(r.lastSeen, func(name string, _ time.Time) bool { return !r.sentRecentlyLocked(name) })
 
 	for name, m := range r.lost {
-		if m.revived && !r.isSendingLocked(name) {
+		if m.revived && !r.sentRecentlyLocked(name) {
 			m.revived = false
 			r.lost[name] = m
 			r.markChangedLocked()
