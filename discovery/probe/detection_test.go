@@ -164,6 +164,7 @@ func TestFailureDetectionTime(t *testing.T) {
 // Everything at once, for the race detector.
 func TestConcurrentUse(t *testing.T) {
 	at := serve(t, silent)
+	ports := []uint16{at.Port(), serve(t, silent).Port(), serve(t, silent).Port()}
 	p, err := New(Config{
 		Fit: everywhere, Health: Health{Interval: 100 * ms, Timeout: 50 * ms},
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
@@ -180,7 +181,7 @@ func TestConcurrentUse(t *testing.T) {
 			for n := 0; ctx.Err() == nil; n++ {
 				p.SetTargets([]Target{
 					{Cluster: "east", Host: "lb.example", Port: at.Port()},
-					{Cluster: "east", Addr: at.Addr(), Port: at.Port() + uint16((n+i)%3)},
+					{Cluster: "east", Addr: at.Addr(), Port: ports[(n+i)%len(ports)]},
 				})
 				if err := p.SetHealth(Health{Interval: 100 * ms, Timeout: 50 * ms}); err != nil {
 					panic(err)
