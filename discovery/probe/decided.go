@@ -16,16 +16,15 @@ func (p *Prober) Decided() bool {
 }
 
 // isDecided reports whether all gateways of the group are known to be up or down. If they take turns, checking all may
-// take many periods, so those of the first period are enough.
+// take many periods, so those of the first period are enough: with 500 gateways and a quota of 100 checks, the first 100.
 func (g *group) isDecided() bool {
-	takesTurns := g.takesTurns()
-	if takesTurns && !g.isFirstPeriodFull() {
-		return false
+	isUndecided := func(p *targetProbe) bool { return p.isGateway() && p.state.Status == Unknown }
+	if !g.takesTurns() {
+		return !slices.ContainsFunc(g.probes, isUndecided)
 	}
-	return !slices.ContainsFunc(g.probes, func(p *targetProbe) bool {
-		isNeeded := p.isGateway() && (p.isInFirstPeriod || !takesTurns)
-		return isNeeded && p.state.Status == Unknown
-	})
+
+	isAwaited := func(p *targetProbe) bool { return p.isInFirstPeriod && isUndecided(p) }
+	return g.isFirstPeriodFull() && !slices.ContainsFunc(g.probes, isAwaited)
 }
 
 // recordCheckStart counts a probe as part of the first period, unless that is full.
@@ -38,15 +37,3 @@ func (g *group) recordCheckStart(probe *targetProbe) {
 
 // isFirstPeriodFull reports whether as many probes have started as the group may check in one period.
 func (g *group) isFirstPeriodFull() bool { return g.firstPeriodProbes >= g.checkQuota }
-
-// isInFirstRound reports whether any target or host name still lacks its first result. Unlike isDecided, it includes
-// the samples and all probes that take turns. next is the snapshot that is being built.
-func (g *group) isInFirstRound(next *groupSnapshot) bool {
-	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
-		return false // targets that are added later do not restart the first round
-	}
-
-	namesLookedUp := len(next.hosts) + len(next.unresolved)
-	awaitsResult := func(p *targetProbe) bool { return p.state.Status == Unknown && !p.state.Impossible() }
-	return namesLookedUp < len(g.hosts) || slices.ContainsFunc(g.probes, awaitsResult)
-}

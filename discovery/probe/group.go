@@ -2,7 +2,6 @@ package probe
 
 import (
 	"cmp"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -89,7 +88,7 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 		probe.turn.Remove()
 	}
 
-	// The addresses of a service follow each other, so that a few turns visit all zones.
+	// Schedule the new probes service by service. A service has addresses in many zones, so a few checks cover all zones.
 	slices.SortStableFunc(added, byCheckOrder)
 	for i, probe := range added {
 		probe.turn = g.turns.Add(probe, probe.place(), staggeredTime(now, window, i, len(added)))
@@ -114,31 +113,11 @@ func (g *group) forgetResults() {
 	}
 }
 
-// staggeredTime returns a random time in the i-th of n parts of a window.
-func staggeredTime(from time.Time, window time.Duration, i, n int) time.Time {
-	return from.Add(time.Duration(float64(window) * (float64(i) + rand.Float64()) / float64(n)))
-}
-
 func (p *targetProbe) wanted() wantedTarget { return wantedTarget{p.target, p.observed.Origin} }
 
 // compareWanted orders targets. A sample and a gateway at the same port differ, so each gets its own probe.
 func compareWanted(x, y wantedTarget) int {
 	return cmp.Or(x.compare(y.Target), compareBools(x.origin.Role == pathhealth.Gateway, y.origin.Role == pathhealth.Gateway))
-}
-
-func byCheckOrder(x, y *targetProbe) int { return cmp.Compare(x.observed.Service, y.observed.Service) }
-
-// place says which other targets a probe takes turns with: those in its lane. There is a lane for each role and
-// path (a kind of gateway in one IP family). The gateways that a cluster's operator configures have their own lanes,
-// because many services depend on each of their addresses.
-func (p *targetProbe) place() schedule.Place {
-	type lane struct {
-		path          pathhealth.Path
-		role          pathhealth.Role
-		isClusterWide bool
-	}
-	o := &p.observed
-	return schedule.Place{Lane: lane{o.Path(), o.Role, isClusterWide(o.Origin)}, Address: o.Addr, Owner: o.Owner}
 }
 
 // recordChange updates the group after a check, given the probe before and after it. It reports whether a snapshot is

@@ -35,41 +35,51 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 		Header: http.Header{"User-Agent": {"isthmus-probe"}},
 	}
 
-	var client *tlsClient
 	if t.Secure {
-		client = newTLSClient(conn, t)
-		defer client.Close() //nolint:errcheck // the result is known by then
-		conn = client
+		return checkHTTPS(ctx, newTLSClient(conn, t), request, t, r)
 	}
 
 	response, err := fetchHeader(conn, request) //nolint:bodyclose // closing would read the body
-
-	// A published host that demands a client certificate passes, because the prober has none to offer.
-	mayNeedCertificate := t.Secure && t.ServerName != "" && client.isCertificateRequested
 	if err != nil {
-		if mayNeedCertificate && ctx.Err() == nil {
-			// If it is unclear whether the missing certificate caused the error, completeVisit retries with TLS 1.2.
-			r.visit.needsCertificate, r.visit.needsTLS12Retry = client.isRefusal(err)
-		}
-		if !r.visit.needsCertificate {
-			return describeFailure(ctx, "http", err)
-		}
+		return describeFailure(ctx, "http", err)
+	}
+	r.visit.isSentToHTTPS = redirectsToHTTPS(response, t.ServerName)
+	return r.recordStatus(t, response.StatusCode), ""
+}
+
+// checkHTTPS sends the request of checkHTTP over TLS. A published host that demands a client certificate passes, because
+// the prober has none to offer. The server shows that demand with an HTTP status, or by ending the connection.
+func checkHTTPS(ctx context.Context, client *tlsClient, request *http.Request, t Target, r *result) (string, finding.Code) {
+	defer client.Close() //nolint:errcheck // the result is known by then
+
+	response, err := fetchHeader(client, request) //nolint:bodyclose // closing would read the body
+	mayNeedCertificate := t.ServerName != "" && client.isCertificateRequested
+	if err == nil {
 		r.chain = client.provenChain()
-		return "", ""
+		r.visit.needsCertificate = mayNeedCertificate && refusesAnonymous(response.StatusCode)
+		return r.recordStatus(t, response.StatusCode), ""
 	}
 
-	if t.Secure {
-		r.chain = client.provenChain()
+	if mayNeedCertificate && ctx.Err() == nil {
+		demand := client.classifyDemand(err)
+		if demand == demandShown {
+			r.chain = client.provenChain()
+			r.visit.needsCertificate = true
+			return "", ""
+		}
+		r.visit.needsTLS12Retry = demand == demandUnclear
 	}
-	status := response.StatusCode
+	return describeFailure(ctx, "http", err)
+}
+
+// recordStatus stores the status of an HTTP response. It returns the problem, or "" if the check passes.
+func (r *result) recordStatus(t Target, status int) string {
 	r.responds = true
 	r.visit.status = status
-	r.visit.isSentToHTTPS = !t.Secure && redirectsToHTTPS(response, t.ServerName)
-	r.visit.needsCertificate = mayNeedCertificate && refusesAnonymous(status)
-	if !r.visit.needsCertificate && !t.acceptsStatus(status) {
-		return fmt.Sprintf("http: status %d", status), ""
+	if t.acceptsStatus(status) || r.visit.needsCertificate {
+		return ""
 	}
-	return "", ""
+	return fmt.Sprintf("http: status %d", status)
 }
 
 func (t Target) acceptsStatus(status int) bool {

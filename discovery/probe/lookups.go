@@ -99,14 +99,10 @@ func (p *Prober) runQueue(ctx context.Context, q queueID, wait time.Duration) {
 
 	var isRoundRunning [nameClasses]atomic.Bool
 	for ; backoff.Sleep(ctx, wait); wait = pauseAfterRound {
-		p.mu.Lock()
-		names := p.lookups.names[q]
+		names := p.namesOrRemoveQueue(q)
 		if len(names) == 0 {
-			delete(p.lookups.names, q)
-			p.mu.Unlock()
 			return
 		}
-		p.mu.Unlock()
 
 		// The rounds of new and of slow names may take long, so each has a goroutine. At most one of each runs.
 		for _, class := range []nameClass{newNames, slowNames} {
@@ -119,6 +115,18 @@ func (p *Prober) runQueue(ctx context.Context, q queueID, wait time.Duration) {
 		}
 		p.runRound(ctx, &running, round{q, quickNames, names})
 	}
+}
+
+// namesOrRemoveQueue returns the host names of a queue. It removes an empty queue, whose goroutine must then end.
+func (p *Prober) namesOrRemoveQueue(q queueID) []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	names := p.lookups.names[q]
+	if len(names) == 0 {
+		delete(p.lookups.names, q)
+	}
+	return names
 }
 
 // round is one pass over a queue, which looks up the names of one class.
@@ -145,17 +153,21 @@ func (p *Prober) runRound(ctx context.Context, running *sync.WaitGroup, r round)
 			p.lookUp(ctx, r.queue.cluster, name, h)
 		})
 		backoff.Sleep(ctx, pauseAfterName)
+		p.lookups.waitOrMoveToBackground(running, r.class, done)
+	}
+}
 
-		// Move on when the lookup has ended, or has a slot to go on in the background. So a round makes progress even if
-		// other queues hold all slots.
-		select {
-		case <-done:
-		case p.lookups.backgroundSlots[r.class] <- struct{}{}:
-			running.Go(func() {
-				<-done
-				<-p.lookups.backgroundSlots[r.class]
-			})
-		}
+// waitOrMoveToBackground returns when a lookup is done, or has a slot to continue in the background. If other queues hold
+// all slots, a round therefore still makes progress, with one lookup at a time.
+func (l *lookupQueues) waitOrMoveToBackground(running *sync.WaitGroup, class nameClass, done <-chan struct{}) {
+	slots := l.backgroundSlots[class]
+	select {
+	case <-done:
+	case slots <- struct{}{}:
+		running.Go(func() {
+			<-done
+			<-slots
+		})
 	}
 }
 

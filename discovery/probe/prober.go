@@ -15,7 +15,8 @@
 //
 //	table.go, targets.go, ports.go, sample.go  find what to check in each cluster
 //	hostnames.go, lookups.go, addrcache.go     resolve host names
-//	reconcile.go, quotas.go, group.go          give each target a probe, and a place in package schedule
+//	reconcile.go, quotas.go, group.go          give each target a probe
+//	order.go                                   gives it a place in package schedule
 //	dispatch.go, check.go                      run the checks that are due
 //	target_probe.go, inference.go              decide whether a target is up or down
 //	urgency.go, publish.go                     publish a [Snapshot]

@@ -156,3 +156,15 @@ func (s *groupSnapshot) reuseUnchanged(before *groupSnapshot) {
 		s.verdict = before.verdict
 	}
 }
+
+// isInFirstRound reports whether any target or host name of a new group still lacks its first result.
+// next is the snapshot that is being built.
+func (g *group) isInFirstRound(next *groupSnapshot) bool {
+	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
+		return false // targets that are added later do not restart the first round
+	}
+
+	namesLookedUp := len(next.hosts) + len(next.unresolved)
+	awaitsResult := func(p *targetProbe) bool { return p.state.Status == Unknown && !p.state.Impossible() }
+	return namesLookedUp < len(g.hosts) || slices.ContainsFunc(g.probes, awaitsResult)
+}

@@ -8,67 +8,10 @@ import (
 	"net/netip"
 	"slices"
 	"sort"
-	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
-
-// Status is what is known of a target.
-type Status uint8
-
-// The states. Routing treats Unknown as up.
-const (
-	Unknown Status = iota
-	Up
-	Down
-)
-
-// String is the status's name in metrics and in the API.
-func (s Status) String() string { return [...]string{"unknown", "up", "down"}[s] }
-
-// State is what is known of a target or of a gateway.
-type State struct {
-	Status Status
-	Since  time.Time     // when Status was decided; zero while nothing was
-	RTT    time.Duration // how long connecting takes; 0 if it never did
-	Error  string        // why the last check failed; "" if it didn't
-	Cause  finding.Code  // classifies Error if it has a remedy of its own
-	// Silent reports that the last check got no response at all. A refused connection shows that the host is up.
-	Silent bool
-	// Responds reports that the last check got an HTTP response, whatever its status.
-	Responds bool
-
-	// The fields from Certified to NeedsCertificate are only set for targets with a ServerName.
-
-	// Certified reports that the last check saw a valid certificate for Target.ServerName. CertificateError says why one was not.
-	Certified        bool
-	CertificateError string
-	// Accepts reports that the last check got its connection.
-	Accepts bool
-	// HTTPStatus is the status code of the last check, or 0.
-	HTTPStatus int
-	// Redirected reports that the last check went on to port 443, which the other fields then describe.
-	Redirected bool
-	// NeedsCertificate reports that the last check passed only because the server demands a client certificate.
-	NeedsCertificate bool
-
-	// noRoute reports, for any target, that the last check ended with ErrNoRoute. Unlike other local failures, that lasts.
-	noRoute bool
-}
-
-// Impossible reports that the last check failed on this machine, for lack of a route or of a file descriptor, say.
-func (s State) Impossible() bool { return s.Cause == finding.NoRoute }
-
-// isUnusable reports that this machine has no route to the target, as in an IP family that it lacks. It is false for a
-// target that is already Up or Down.
-func (s State) isUnusable() bool { return s.Status == Unknown && s.noRoute }
-
-// Result is a target with its state.
-type Result struct {
-	Target Target
-	State
-}
 
 // Snapshot is the state of all targets at one time. It is immutable.
 type Snapshot struct {
@@ -139,8 +82,8 @@ func (s *Snapshot) All() iter.Seq2[string, []Result] {
 	}
 }
 
-// Findings returns the clusters whose gateways cannot be checked: their host names do not resolve, or there is no route to any
-// of them or to their tunnel, as for an IPv6-only cluster seen from an IPv4-only one, or another local error stops all checks.
+// Findings returns the clusters whose gateways cannot be checked, because their host names do not resolve, or because
+// the checks fail on this machine. For example, an IPv4-only cluster has no route to an IPv6-only one.
 func (s *Snapshot) Findings() (all []finding.Finding) {
 	for _, cluster := range slices.Sorted(maps.Keys(s.Unresolved)) {
 		hosts := finding.JoinFirst(s.Unresolved[cluster])

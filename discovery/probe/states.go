@@ -32,24 +32,33 @@ func (s *Snapshot) States() *discovery.GatewayStates {
 	return all
 }
 
+// The states that agents get for an address or a port that is not up.
+var (
+	gatewayUnknown = discovery.GatewayState{}
+	gatewayDown    = discovery.GatewayState{Known: true, Up: false}
+)
+
 // addressSummary is what the ports of one address say together.
 type addressSummary struct {
 	nearest    discovery.GatewayState // the state of the port that is up and has the lowest RTT
 	hasSilent  bool                   // a port is down without any reply
 	hasRefusal bool                   // a port is down, but has replied
-	isListed   bool                   // setStates has handled the address
+	isAdded    bool                   // setStates has added the address, and skips it at its other ports
 }
 
-// state returns the state of the whole address. A state that is Known and not Up means down.
+// state returns the state of the whole address.
 func (a addressSummary) state() discovery.GatewayState {
-	if a.nearest.Up {
+	switch {
+	case a.nearest.Up:
 		return a.nearest
+	case a.hasSilent && !a.hasRefusal:
+		return gatewayDown
 	}
-	return discovery.GatewayState{Known: a.hasSilent && !a.hasRefusal}
+	return gatewayUnknown
 }
 
-// setStates lists the states that agents get. The limit bounds what each agent keeps and compares. Failures beyond it go
-// into the verdict.
+// setStates fills s.states with at most limit entries, because each agent keeps and compares them. Beyond the limit, only
+// the addresses and ports that are down are recorded, in s.verdict.Failures.
 func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	s.states = map[discovery.GatewayAddress]discovery.GatewayState{}
 	s.verdict.Failures = map[pathhealth.Port]bool{}
@@ -69,8 +78,8 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	// Whole addresses come first.
 	addresses := s.summarizeAddresses(gateways)
 	for _, probe := range gateways {
-		if a := addresses[probe.observed.Addr]; !a.isListed {
-			a.isListed = true
+		if a := addresses[probe.observed.Addr]; !a.isAdded {
+			a.isAdded = true
 			addresses[probe.observed.Addr] = a
 			addState(discovery.WholeAddress(probe.observed.Addr), a.state())
 		}
@@ -81,11 +90,9 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 		state := s.stateOf(probe)
 		isUnusableTunnel := probe.target.Tunnel && state.isUnusable()
 		isPortDown := state.Status == Down || isUnusableTunnel
-
-		address := addresses[probe.observed.Addr].state()
-		isAddressDown := address.Known && !address.Up
+		isAddressDown := addresses[probe.observed.Addr].state() == gatewayDown
 		if isPortDown && !isAddressDown {
-			addState(probe.target.port(), discovery.GatewayState{Known: true, Up: false})
+			addState(probe.target.port(), gatewayDown)
 		}
 	}
 }

@@ -60,12 +60,7 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 	state.Cause = r.cause
 	state.noRoute = r.noRoute
 
-	// A local failure does not count against the target, unless a route that used to work is gone: the route to a remote
-	// cluster may be withdrawn when that cluster is lost.
-	isFromTable := p.observed.Origin != noOrigin // the target comes from Prober.SetTable
-	hasEverReplied := !p.observed.RepliedAt.IsZero()
-	hasLostRoute := r.noRoute && hasEverReplied && isFromTable
-	if r.localError && !hasLostRoute {
+	if r.localError && !p.hasLostRoute(r) { // the target is not at fault
 		p.setState(state)
 		return schedule.Failed
 	}
@@ -84,11 +79,26 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 	}
 	p.setState(state)
 
-	// A target whose status may be about to change is checked again sooner.
-	contradictsStatus := p.isPassing == (state.Status == Down) // it passes while Down, or fails while Up or Unknown
-	isFallingSilent := r.silent && !p.observed.IsSilent        // IsSilent takes h.Unhealthy silent checks in a row
+	return p.outcomeOf(r)
+}
+
+// hasLostRoute reports whether a route that used to work is gone. Unlike other local failures, that counts against the
+// target, because the route to a remote cluster may be withdrawn when that cluster is lost.
+func (p *targetProbe) hasLostRoute(r result) bool {
+	isFromTable := p.observed.Origin != noOrigin // the target comes from Prober.SetTable
+	hasEverReplied := !p.observed.RepliedAt.IsZero()
+	return r.noRoute && hasEverReplied && isFromTable
+}
+
+// outcomeOf classifies a recorded result for the schedule. A target whose status may be about to change is InDoubt,
+// and is checked again sooner.
+func (p *targetProbe) outcomeOf(r result) schedule.Outcome {
+	isRecovering := p.isPassing && p.state.Status == Down
+	isGoingDown := !p.isPassing && p.state.Status != Down
+	isFallingSilent := r.silent && !p.observed.IsSilent
+
 	switch {
-	case contradictsStatus, isFallingSilent:
+	case isRecovering, isGoingDown, isFallingSilent:
 		return schedule.InDoubt
 	case p.isPassing:
 		return schedule.Passed
@@ -157,7 +167,8 @@ func (p *targetProbe) smoothRTT(measured time.Duration) time.Duration {
 	if p.rtt == 0 || startedWithOutlier {
 		p.rtt = measured
 	}
-	p.rtt += (min(measured, 2*p.rtt) - p.rtt) / 8
+	capped := min(measured, 2*p.rtt)
+	p.rtt += (capped - p.rtt) / 8 // a moving average, like that of TCP
 
 	// Each change is sent to all agents. They compare clusters by bands of several milliseconds.
 	if published == 0 || (p.rtt-published).Abs() > max(time.Millisecond, published/10) {

@@ -142,35 +142,3 @@ func (c *targetCollector) samples() (all []wantedTarget) {
 	}
 	return append(all, sampleEndpoints(c.in.record.Name, c.endpoints)...)
 }
-
-// checkOrder numbers the services of a cluster. Lower numbers are checked first. The first checks should cover many
-// namespaces and kinds of gateway, so the load balancers of a/x, a/y and b/z are checked in the order a/x, b/z, a/y.
-type checkOrder struct {
-	services int // how many have a number
-	seen     map[ownerAndKind]bool
-}
-
-type ownerAndKind struct {
-	owner string
-	kind  pathhealth.Kind
-}
-
-// assignNext numbers one service or gateway set. It writes the number into the origins, to which its targets point.
-func (o *checkOrder) assignNext(origins []*pathhealth.Origin) {
-	if len(origins) == 0 {
-		return
-	}
-
-	o.services++
-	number := o.services
-	key := ownerAndKind{origins[0].Owner, origins[0].Kind}
-	if o.seen[key] {
-		const afterAllFirstServices = 2 * maxProbesPerGroup // more than there are services
-		number += afterAllFirstServices
-	}
-	o.seen[key] = true
-
-	for _, origin := range origins {
-		origin.Service = number
-	}
-}

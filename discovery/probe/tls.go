@@ -77,28 +77,51 @@ func (c *tlsClient) provenChain() []*x509.Certificate {
 // certificate_unknown, unknown_ca, access_denied and certificate_required (RFC 8446, section 6).
 var refusalAlerts = []tls.AlertError{40, 42, 46, 48, 49, 116}
 
-// isRefusal reports whether an error, after the request for a client certificate, means that the server requires one.
-//
-// In TLS 1.3 the client's handshake ends before the server has judged it. So a server that closes without an alert may
-// require a certificate, or just have a dead backend. Then needsTLS12Retry is true, and completeVisit repeats the check with
-// TLS 1.2, where a refusal fails the handshake itself.
-func (c *tlsClient) isRefusal(err error) (isRefused, needsTLS12Retry bool) {
+// certificateDemand says whether a server that has requested a client certificate also requires one.
+type certificateDemand int
+
+const (
+	demandNotShown certificateDemand = iota // the error has another cause
+	demandShown                             // the server has rejected the client
+	demandUnclear                           // only a second check with TLS 1.2 can tell
+)
+
+// classifyDemand interprets an error that has followed the server's request for a client certificate.
+func (c *tlsClient) classifyDemand(err error) certificateDemand {
 	state := c.ConnectionState()
 	opErr, isOpErr := errors.AsType[*net.OpError](err)
 	if isOpErr && opErr.Op == "write" && state.HandshakeComplete { // the alert that came before the reset is still unread
 		_, err = c.Read(make([]byte, 1))
-		opErr, isOpErr = errors.AsType[*net.OpError](err)
 	}
 
-	isReset := isOpErr && slices.Contains([]string{"read", "write"}, opErr.Op) && !opErr.Timeout()
-	isClosed := isReset || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 	switch {
 	case state.HandshakeComplete && state.Version < tls.VersionTLS13: // the server has accepted the client
-		return false, false
-	case isOpErr && opErr.Op == "remote error": // how crypto/tls wraps an alert, whose type it does not export
-		return slices.ContainsFunc(refusalAlerts, func(a tls.AlertError) bool { return a.Error() == opErr.Err.Error() }), false
+		return demandNotShown
+	case isRefusalAlert(err):
+		return demandShown
+	case !isClosedByPeer(err):
+		return demandNotShown
 	case state.HandshakeComplete:
-		return false, isClosed
+		// In TLS 1.3 the client's handshake ends before the server has judged it. So a server that closes without an
+		// alert may require a certificate, or just have a dead backend.
+		return demandUnclear
 	}
-	return isClosed, false
+	return demandShown // the server has closed the connection during the handshake
+}
+
+// isRefusalAlert reports whether err is one of refusalAlerts. It compares texts, because crypto/tls does not export the
+// type of the alerts that it receives.
+func isRefusalAlert(err error) bool {
+	opErr, isOpErr := errors.AsType[*net.OpError](err)
+	if !isOpErr || opErr.Op != "remote error" {
+		return false
+	}
+	return slices.ContainsFunc(refusalAlerts, func(a tls.AlertError) bool { return a.Error() == opErr.Err.Error() })
+}
+
+// isClosedByPeer reports whether the server has closed or reset the connection.
+func isClosedByPeer(err error) bool {
+	opErr, isOpErr := errors.AsType[*net.OpError](err)
+	isReset := isOpErr && slices.Contains([]string{"read", "write"}, opErr.Op) && !opErr.Timeout()
+	return isReset || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
