@@ -34,20 +34,11 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	if err != nil || s.isDuplicate(unverified) {
 		return nil, Old, err
 	}
-
-	// A cluster that the import rules deny is ignored, unless its head may undo a stored retirement.
-	isDenied := s.denies(unverified)
-	if isDenied && !s.Retired(unverified.Cluster) {
-		s.Refused(unverified.Cluster, part.ErrDenied)
-		return nil, Old, nil
+	if s.denies(unverified) {
+		return s.handleDenied(unverified, a)
 	}
 
-	// ensureCluster adds the name to the store permanently, so the head is verified first.
-	h, err := part.Verify(s.Identity, unverified, a.Head)
-	if err != nil {
-		return nil, Old, err
-	}
-	c, err := s.ensureCluster(h.Cluster)
+	h, c, err := s.verifyAndRegister(unverified, a.Head)
 	if err != nil {
 		return nil, Old, err
 	}
@@ -59,11 +50,18 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	}
 	defer c.mu.Unlock()
 
-	current := c.state.Load()
-	if isDenied {
-		s.dropUndoneRetirement(c, h) // applyAnnouncement still refuses the head itself
+	return s.applyAnnouncement(c, c.state.Load(), h, a.Delta)
+}
+
+// verifyAndRegister verifies a head's signature, and returns the entry of its cluster. Entries are never removed, so
+// only a verified head may create one.
+func (s *Store) verifyAndRegister(unverified *wire.Head, signed *wire.SignedHead) (*part.Head, *cluster, error) {
+	h, err := part.Verify(s.Identity, unverified, signed)
+	if err != nil {
+		return nil, nil, err
 	}
-	return s.applyAnnouncement(c, current, h, a.Delta)
+	c, err := s.ensureCluster(h.Cluster)
+	return h, c, err
 }
 
 // applyAnnouncement applies a verified head and its delta, which may be nil, to a locked cluster.
@@ -156,11 +154,29 @@ func (s *Store) shouldStore(current *state, h *part.Head) (bool, error) {
 	return true, nil // the name is new, or checkConflict has allowed another cluster to take it over
 }
 
-// dropUndoneRetirement removes the stored retirement of a locked, denied cluster if h shows that the cluster is back.
-// The store keeps the retirements even of denied clusters, because these could otherwise still use the tunnel.
-func (s *Store) dropUndoneRetirement(c *cluster, h *part.Head) {
+// handleDenied is Accept for a cluster that the import rules deny. The store keeps no records of such a cluster, but it
+// does keep its retirement, which bars it from the tunnel. So the announcement matters only if it undoes a retirement.
+func (s *Store) handleDenied(unverified *wire.Head, a *wire.Announcement) (*part.Head, Outcome, error) {
+	if !s.Retired(unverified.Cluster) {
+		s.Refused(unverified.Cluster, part.ErrDenied)
+		return nil, Old, nil
+	}
+
+	h, c, err := s.verifyAndRegister(unverified, a.Head)
+	if err != nil {
+		return nil, Old, err
+	}
+	if !c.mu.TryLock() {
+		return h, Gap, nil
+	}
+	defer c.mu.Unlock()
+
 	current := c.state.Load()
-	if s.checkConflict(current, h) == nil && h.NewerThan(current.head) {
+	undoesRetirement := s.checkConflict(current, h) == nil && h.NewerThan(current.head)
+	if undoesRetirement {
 		s.drop(c, h.Cluster)
 	}
+
+	// This returns any conflict. It stores the head only if the rules have meanwhile stopped denying the cluster.
+	return s.applyAnnouncement(c, current, h, a.Delta)
 }
