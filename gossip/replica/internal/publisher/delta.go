@@ -27,33 +27,11 @@ type change struct {
 // that it also applies to the versions shortly before the previous one.
 func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 	d := &wire.Delta{}
-	get := lookupIn(to, len(keys))
-	included := map[string]bool{}
+	filler := deltaFiller{lookup: lookupIn(to, len(keys)), included: map[string]bool{}}
 
-	// add puts the records with these keys into d, and returns their size. It stops when that exceeds maxBytes.
-	add := func(keys []string, maxBytes int) (size int) {
-		for _, key := range keys {
-			if included[key] {
-				continue
-			}
-
-			value, exists := get(key)
-			size += len(key) + len(value)
-			if size > maxBytes {
-				break
-			}
-
-			included[key] = true
-			if exists {
-				d.Changed = append(d.Changed, &wire.Item{Key: key, Value: value})
-			} else {
-				d.Removed = append(d.Removed, key)
-			}
-		}
-		return size
-	}
-
-	if size := add(keys, part.MaxBytes); size > repeatBytes {
+	// The version's own change comes first, and may be as large as a whole part.
+	size := filler.addRecords(d, keys, part.MaxBytes)
+	if size > repeatBytes {
 		// This change is too large to be repeated, and the earlier ones are useless to a watcher that misses it.
 		p.recentChanges = nil
 		return d
@@ -63,12 +41,43 @@ func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 	bytesLeft := repeatBytes
 	p.recentChanges = slices.DeleteFunc(p.recentChanges, func(c change) bool { return time.Since(c.at) > repeatWindow })
 	for _, c := range slices.Backward(p.recentChanges) {
-		bytesLeft -= add(c.keys, bytesLeft)
-		if bytesLeft < 0 {
+		needed := filler.addRecords(d, c.keys, bytesLeft)
+		if needed > bytesLeft {
 			break
 		}
+		bytesLeft -= needed
 	}
 
 	p.recentChanges = append(p.recentChanges, change{at: time.Now(), keys: keys})
 	return d
+}
+
+// deltaFiller copies records of the new version into a delta, each at most once.
+type deltaFiller struct {
+	lookup   func(key string) (value []byte, exists bool)
+	included map[string]bool
+}
+
+// addRecords adds the record of each key to d, or its removal if it no longer exists, and returns the bytes needed. It
+// stops at the first record that does not fit into maxBytes, and then returns more than maxBytes.
+func (f deltaFiller) addRecords(d *wire.Delta, keys []string, maxBytes int) (needed int) {
+	for _, key := range keys {
+		if f.included[key] {
+			continue
+		}
+
+		value, exists := f.lookup(key)
+		needed += len(key) + len(value)
+		if needed > maxBytes {
+			break
+		}
+
+		f.included[key] = true
+		if exists {
+			d.Changed = append(d.Changed, &wire.Item{Key: key, Value: value})
+		} else {
+			d.Removed = append(d.Removed, key)
+		}
+	}
+	return needed
 }

@@ -16,10 +16,8 @@ type difference struct {
 	changed []part.Item
 	removed []string
 
-	// These fields decide whether the budget needs a new plan: see fitsLocked.
-	usage       budget.Usage // the size of the whole next version
-	addsRecord  bool         // one of the changed records is new
-	omitsRouted bool         // an omitted Service now needs its record, because its local clients use the tunnel
+	usage      budget.Usage // the size of the whole next version
+	addsRecord bool         // one of the changed records is new
 }
 
 // takePending clears the pending keys, and returns how their records differ from the published part. It leaves out
@@ -35,7 +33,7 @@ func (p *Publisher) takePending(current *part.Part) difference {
 	// The guards come first, because the records that they hold count against the budget.
 	p.updateGuardsLocked(current, keys)
 	d := p.diffLocked(current, keys)
-	if !p.fitsLocked(d) {
+	if p.needsNewPlanLocked(d, keys) {
 		p.replanLocked(current, keys) // adds the keys that the new plan affects
 		return p.diffLocked(current, keys)
 	}
@@ -52,36 +50,33 @@ func (p *Publisher) diffLocked(current *part.Part, keys map[string]bool) differe
 	get := lookupIn(current, len(keys))
 
 	for key := range keys {
-		oldValue, isPublished := get(key)
-
-		var value []byte
-		var isWanted bool // the next version has the record
-		if isPublished {
-			value, isWanted = p.nextValueLocked(key, oldValue)
-		} else {
-			value, isWanted = p.desiredValueLocked(key)
-		}
-		if p.plan.Omitted[key] {
-			isWanted = false
-			d.omitsRouted = d.omitsRouted || p.desired[key].isRouted
-		}
-		if isWanted == isPublished && bytes.Equal(oldValue, value) {
+		if oldValue, isPublished := get(key); isPublished {
+			p.diffPublishedLocked(&d, part.Item{Key: key, Value: oldValue})
 			continue
 		}
 
-		if isPublished {
-			d.usage = d.usage.Minus(budget.Of(part.Item{Key: key, Value: oldValue}))
-		}
-		if isWanted {
-			it := part.Item{Key: key, Value: value}
-			d.changed = append(d.changed, it)
-			d.usage = d.usage.Plus(budget.Of(it))
-			d.addsRecord = d.addsRecord || !isPublished
-		} else if isPublished {
-			d.removed = append(d.removed, key)
+		if value, isDesired := p.desiredValueLocked(key); isDesired && !p.plan.Omitted[key] {
+			added := part.Item{Key: key, Value: value}
+			d.changed = append(d.changed, added)
+			d.usage = d.usage.Plus(budget.Of(added))
+			d.addsRecord = true
 		}
 	}
 	return d
+}
+
+// diffPublishedLocked notes in d if the next version removes or changes a published record.
+func (p *Publisher) diffPublishedLocked(d *difference, old part.Item) {
+	value, stays := p.nextValueLocked(old.Key, old.Value)
+	switch {
+	case !stays || p.plan.Omitted[old.Key]:
+		d.removed = append(d.removed, old.Key)
+		d.usage = d.usage.Minus(budget.Of(old))
+	case !bytes.Equal(old.Value, value):
+		next := part.Item{Key: old.Key, Value: value}
+		d.changed = append(d.changed, next)
+		d.usage = d.usage.Minus(budget.Of(old)).Plus(budget.Of(next))
+	}
 }
 
 // nextValueLocked returns what replaces a published record, regardless of the budget: the record that a guard holds, or

@@ -3,21 +3,16 @@ package publisher
 import (
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
-	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Remote clusters refuse all updates of a part that is too large for them, so the publisher keeps its part within a
-// budget. Package budget chooses the records to omit, and its result is a plan. The leader makes a new plan at
-// once if the next version would not fit (fitsLocked). While records are omitted, it also makes one soon after any other
-// change, which may have freed space for them (scheduleReplanLocked).
+// budget. A plan lists the records to omit. This file decides when the leader makes a new plan:
 //
-// Vital records take precedence over all others. They include those of routed Services, whose local clients go through
-// the tunnel and so depend on the record. A plan IsExceeded if the vital records alone are too large.
+//   - at once, if the next version would not fit (needsNewPlanLocked);
+//   - about a second after any other change, which may have freed space for omitted records (scheduleReplanLocked).
 
 const (
 	// planInterval is how soon omitted records get space that has become free. A plan sorts all records, so the leader
@@ -43,17 +38,33 @@ func (p *Publisher) resetPlan() {
 	p.plan = plan{}
 }
 
-// fitsLocked reports whether the next version can go out without a new plan.
-func (p *Publisher) fitsLocked(next difference) bool {
+// needsNewPlanLocked reports whether the next version, which updates the pending keys, must wait for a new plan.
+func (p *Publisher) needsNewPlanLocked(next difference, pending map[string]bool) bool {
 	b := p.budget
 	if p.plan.IsExceeded {
-		b = b.Lifted() // remote clusters refuse the part anyway, so only the local limits apply
+		// Even the records that cannot be omitted are too large for remote clusters, so only the local limits apply.
+		b = b.Lifted()
 	}
 
 	// The budget has two limits. Records are added only up to the lower one (Admits), so that the published ones can
 	// grow up to the higher one (Keeps).
 	addsTooMuch := next.addsRecord && !b.Admits(next.usage)
-	return b.Keeps(next.usage) && !addsTooMuch && !next.omitsRouted
+	return addsTooMuch || !b.Keeps(next.usage) || p.omitsRoutedLocked(pending)
+}
+
+// omitsRoutedLocked reports whether the plan omits a pending Service that is now routed: its local clients go through
+// the tunnel, which needs the record.
+func (p *Publisher) omitsRoutedLocked(pending map[string]bool) bool {
+	if len(p.plan.Omitted) == 0 {
+		return false
+	}
+
+	for key := range pending {
+		if p.plan.Omitted[key] && p.desired[key].isRouted {
+			return true
+		}
+	}
+	return false
 }
 
 // scheduleReplanLocked wakes the leader when the next plan is due, unless all records fit anyway.
@@ -98,68 +109,7 @@ func (p *Publisher) replanLocked(current *part.Part, pending map[string]bool) {
 
 // makePlanLocked applies the budget to all records that the next version would have without it.
 func (p *Publisher) makePlanLocked(current *part.Part) plan {
-	candidates := make([]budget.Record, 0, len(p.desired))
-
-	// Published records stay if the source still has them, or if the guard against mass deletion holds them.
-	isPublished := make(map[string]bool, current.Items)
-	for it := range current.All() {
-		isPublished[it.Key] = true
-		value, isWanted := p.nextValueLocked(it.Key, it.Value)
-		if !isWanted {
-			continue
-		}
-
-		r, isDesired := p.desired[it.Key]
-		if !isDesired {
-			r = budgetFieldsOf(it.Key, it.Value)
-		}
-		candidate := newCandidate(it.Key, value, r)
-		candidate.IsPublished = true
-		candidates = append(candidates, candidate)
-	}
-
-	// The source's other records are new, or were omitted so far.
-	for key, r := range p.desired {
-		if !isPublished[key] {
-			value, _ := p.desiredValueLocked(key)
-			candidates = append(candidates, newCandidate(key, value, r))
-		}
-	}
-
+	candidates := p.candidatesLocked(current)
 	pause := max(planInterval, time.Duration(len(candidates))*planIntervalPerRecord)
 	return plan{Plan: p.budget.Plan(candidates), dueAt: time.Now().Add(pause)}
-}
-
-// newCandidate describes a record to the budget. value is the encoding that would be published.
-func newCandidate(key string, value []byte, r record) budget.Record {
-	return budget.Record{
-		Key:       key,
-		Namespace: namespaceOf(key),
-		Usage:     budget.Of(part.Item{Key: key, Value: value}),
-		Since:     r.since,
-		IsVital:   key == part.ClusterKey || key == part.SightingsKey || r.isRouted,
-	}
-}
-
-// budgetFieldsOf recovers the fields that the budget needs from a held record that the source no longer has. The record
-// does not say whether its Service was routed, so each one that may route to the tunnel counts as routed.
-func budgetFieldsOf(key string, published []byte) record {
-	host, service := &wire.Host{}, &wire.Service{}
-	switch {
-	case hostKind.hasKey(key) && proto.Unmarshal(published, host) == nil:
-		return record{since: host.Since}
-	case serviceKind.hasKey(key) && proto.Unmarshal(published, service) == nil:
-		return record{since: service.ExportedAt, isRouted: mayRouteToTunnel(service)}
-	}
-	return record{}
-}
-
-// namespaceOf returns the namespace in the item key of a service or a host.
-func namespaceOf(key string) string {
-	if host, isHost := part.ParseHostKey(key); isHost {
-		return host.Namespace
-	}
-	service, _ := part.ParseServiceKey(key)
-	namespace, _ := service.Split()
-	return namespace
 }
