@@ -12,9 +12,12 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 )
 
-// apiProblem is a problem with the API server, for `isthmus status`. If err is a *url.Error, status reports an outage.
-// Any other error means that the API server responds, but does not supply the watcher's gossip address: for example,
-// because the load balancer is still pending.
+// `isthmus status` reports two problems with the API server:
+//
+//   - An outage: its requests fail. Package status recognizes an outage by the error's type, *url.Error.
+//   - A missing gossip address: the server responds, but the watchers' load balancer is still pending, for example.
+
+// apiProblem is one of these problems.
 type apiProblem struct {
 	err   error     // nil if there is no problem
 	since time.Time // when the failures began
@@ -31,31 +34,39 @@ func (w *Watcher) currentAPIProblem() apiProblem {
 	return apiProblem{}
 }
 
-// addressLookup is the outcome of a call of findAddress.
-type addressLookup struct {
-	apiProblem
-	hasEverSucceeded bool // in this call or an earlier one
-}
-
 // findAddress gets the gossip address that this watcher advertises from the API server, and records the outcome.
 // The gossip pool calls it twice a minute.
 func (w *Watcher) findAddress(ctx context.Context) (string, error) {
 	address, err := kube.GossipAddress(ctx, w.client, w.namespace, os.Getenv("NODE_NAME"))
 
-	lookup := &addressLookup{apiProblem: apiProblem{err: err, since: time.Now()}}
-	previous := ptr.Deref(w.addressLookup.Load(), addressLookup{})
-	lookup.hasEverSucceeded = err == nil || previous.hasEverSucceeded
-	if previous.err != nil {
-		lookup.since = previous.since
-	}
-
-	// Once there is an address, the pool keeps using it, so only an outage is worth a report.
-	if lookup.hasEverSucceeded && gotResponse(err) {
-		lookup.err = nil
-	}
-
-	w.addressLookup.Store(lookup)
+	lookup := ptr.Deref(w.addressLookup.Load(), addressLookup{})
+	lookup.record(err)
+	w.addressLookup.Store(&lookup)
 	return address, err
+}
+
+// addressLookup is the outcome of the calls of findAddress so far.
+type addressLookup struct {
+	apiProblem
+	hasEverSucceeded bool
+}
+
+// record adds the outcome of another call.
+func (l *addressLookup) record(err error) {
+	wasFailing := l.err != nil
+	if !wasFailing {
+		l.since = time.Now()
+	}
+
+	switch {
+	case err == nil:
+		l.err = nil
+		l.hasEverSucceeded = true
+	case l.hasEverSucceeded && gotResponse(err):
+		l.err = nil // this is no outage, and the pool keeps using the address that it has
+	default:
+		l.err = err
+	}
 }
 
 // gotResponse reports whether a request was answered, even if with an error. net/http returns a *url.Error otherwise.

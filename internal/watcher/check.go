@@ -27,15 +27,18 @@ import (
 func Check(c *config.Config, out io.Writer) error {
 	problems := append(validatePublishable(c), checkCertificate(c, out), checkProxyPassword(c, out))
 
-	record := c.Record()
+	record := c.Record() // describes the local cluster to remote ones
 	if m := c.Source.Manifests; m != nil {
-		published, manifestProblems, err := checkManifestDir(out, m.Dir, offlineSourceConfig(c))
+		source := offlineSourceConfig(c)
+		report, err := manifest.Check(m.Dir, source)
 		if err != nil {
-			err = c.Problem("source.manifests.dir", "%v", err)
+			problems = append(problems, c.Problem("source.manifests.dir", "%v", err))
+		} else {
+			problems = append(problems, reviewManifests(out, m.Dir, source.Settings, report))
+			record = cmp.Or(report.Cluster, record) // prefer the record that the source would publish
 		}
-		problems = append(problems, manifestProblems, err)
-		record = cmp.Or(published, record)
 	} else if errors.Join(problems...) == nil {
+		// There are no manifests whose encryption could be listed, so print the general rule.
 		fmt.Fprintln(out, encryptionPolicy(c))
 	}
 	warnOfIdleRules(out, c, record)
@@ -52,37 +55,17 @@ func Check(c *config.Config, out io.Writer) error {
 // CheckManifests validates manifests as [Check] does, without knowing the cluster's gateways.
 // dir is any input of [manifest.Check].
 func CheckManifests(dir string, out io.Writer) error {
-	_, problems, err := checkManifestDir(out, dir, kube.Config{Options: export.Options{AllowLoopback: true}})
+	source := kube.Config{Options: export.Options{AllowLoopback: true}} // the demo's manifests use loopback
+	report, err := manifest.Check(dir, source)
 	if err != nil {
 		return fmt.Errorf("%w; name a directory or a file of manifests", err)
 	}
-	return problems
+	return reviewManifests(out, dir, source.Settings, report)
 }
 
-// offlineSourceConfig returns the configuration of a source whose manifests are only checked.
-func offlineSourceConfig(c *config.Config) kube.Config {
-	const allowLoopback = true
-	return kube.Config{
-		Options:  exportOptions(c, allowLoopback),
-		Requests: offlineRouting{c},
-		Settings: kube.Settings{
-			Gateways: c.Entries(),
-			Expose:   new(c.Expose.Wanted()),
-			Cluster:  c.Record(),
-			Routing:  c.Routing,
-			Publish:  &c.Publish,
-		},
-	}
-}
-
-// checkManifestDir returns the cluster's record, if it has one, and the problems that a watcher would log for a directory, one per
-// line. err means that the directory cannot be read. Callers allow loopback addresses, which the demo's manifests use.
-func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cluster, manifestProblems, err error) {
-	report, err := manifest.Check(dir, c)
-	if err != nil {
-		return nil, nil, err
-	}
-
+// reviewManifests prints the notes of a report about dir, and returns the problems that a watcher would log, one per
+// line. If there are none, it also prints which services are encrypted and which hosts are published.
+func reviewManifests(out io.Writer, dir string, settings kube.Settings, report *manifest.Report) error {
 	for _, p := range slices.Concat(report.Notes, report.Rules) {
 		p.File = pathInInput(dir, p.File)
 		fmt.Fprintln(out, p)
@@ -98,11 +81,11 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 		problems = append(problems, fmt.Errorf("%s: %w", dir, err))
 	}
 	if len(problems) > 0 {
-		return report.Cluster, errors.Join(problems...), nil
+		return errors.Join(problems...)
 	}
 
-	listEncryption(out, dir, c.Settings.Cluster, report.Records)
-	return report.Cluster, listHosts(out, dir, c.Settings.Publish, report.Hosts), nil
+	listEncryption(out, dir, settings.Cluster, report.Records)
+	return listHosts(out, dir, settings.Publish, report.Hosts)
 }
 
 // pathInInput returns the path of a file that a problem names. An input that is no directory is that file itself.
@@ -162,15 +145,32 @@ func isOnlyInPod(c *config.Config, mount string, files ...string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// offlineRouting implements [kube.RequestRouting] for a watcher.yaml that is only checked. There is no tunnel that
-// could take the rules for HTTP requests.
+// offlineSourceConfig returns the configuration of a source whose manifests are only checked.
+func offlineSourceConfig(c *config.Config) kube.Config {
+	const allowLoopback = true // the demo's manifests use loopback
+	return kube.Config{
+		Options:  exportOptions(c, allowLoopback),
+		Requests: offlineRouting{c},
+		Settings: kube.Settings{
+			Gateways: c.Entries(),
+			Expose:   new(c.Expose.Wanted()),
+			Cluster:  c.Record(),
+			Routing:  c.Routing,
+			Publish:  &c.Publish,
+		},
+	}
+}
+
+// offlineRouting implements [kube.RequestRouting], through which a source passes its rules for HTTP requests to the
+// tunnel. No tunnel runs during a check, so it accepts rules for every service and discards them.
 type offlineRouting struct{ config *config.Config }
 
-func (offlineRouting) PerRequest(discovery.Key) bool { return true } // package manifest decides that from the files
+func (offlineRouting) PerRequest(discovery.Key) bool { return true } // package manifest narrows this down
 
 func (offlineRouting) SetRequestRules(string) {}
 
-// Site returns what the file says about the cluster. On Kubernetes, only the API server knows the tunnel.
+// Site returns the facts in watcher.yaml that decide whether a routing rule can have an effect. On Kubernetes, the file
+// does not say whether a tunnel is installed, so the installation stays unknown.
 func (r offlineRouting) Site() rulecheck.Site {
 	site := rulecheck.Site{LacksVirtualIPs: r.config.Import.VirtualIPs == discovery.VirtualIPsNever}
 	if r.config.Source.Kubernetes == nil {

@@ -2,7 +2,6 @@ package watcher
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +16,7 @@ import (
 
 // A drained cluster gets traffic only if no other can serve it. The flag is stored in a ConfigMap or in the state
 // directory, and published in the cluster's record. It may come with a time, CloseAt, at which open connections are
-// closed. A single service can be drained too.
+// closed.
 
 // drainEvery is how often watchers poll the flag, so that it takes effect everywhere within a second.
 const drainEvery = 500 * time.Millisecond
@@ -45,21 +44,22 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 
 	for {
 		state, err := w.source.DrainState(ctx)
-		published := discovery.FindCluster(*w.table.Records(), w.config.Cluster)
+		lastRecord := discovery.FindCluster(*w.table.Records(), w.config.Cluster)
 		if ctx.Err() != nil {
 			return nil
 		}
 
-		// A failed read must not end a drain: keep the value that was last read, or else last published.
+		// A failed read must not end a drain: keep the value that was last read. A watcher that has just started has
+		// none, and takes it from the record that its cluster last published.
 		switch {
 		case err == nil:
 			wasEverRead = true
 		case wasEverRead:
 			state = w.drain.state()
-		case published != nil:
-			state.Drained = published.Drained
-			if published.CloseAt != 0 {
-				state.CloseAt = time.Unix(published.CloseAt, 0)
+		case lastRecord != nil:
+			state.Drained = lastRecord.Drained
+			if lastRecord.CloseAt != 0 {
+				state.CloseAt = time.Unix(lastRecord.CloseAt, 0)
 			}
 		}
 		if err != nil {
@@ -67,8 +67,8 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 		}
 
 		w.setDrainState(state)
-		markPolled() // the source waits for this, so that the cluster's first record has the flag
-		w.publisher.HideEndpoints(w.hiddenServices())
+		markPolled()                                  // the source waits for this, so that the cluster's first record has the flag
+		w.publisher.HideEndpoints(w.servicesToHide()) // for older remote clusters, which ignore the flag
 
 		if !wake.Wait(ctx, ticker) {
 			return nil
@@ -86,36 +86,4 @@ func (w *Watcher) setDrainState(state kube.DrainState) {
 	w.drain.last.Store(&state)
 	w.log.Info("drain flag changed", "drained", state.Drained)
 	w.updateSettings()
-}
-
-// hiddenServices returns the drained local services that another cluster can serve. Remote clusters that run the first
-// release of Isthmus ignore the drain flag, so the publisher hides the endpoints of these services from them.
-func (w *Watcher) hiddenServices() (services []discovery.Key) {
-	records := *w.table.Records()
-	local := discovery.FindCluster(records, w.config.Cluster)
-	if local == nil {
-		return nil
-	}
-
-	// This runs at every poll, so two cheap tests come before the scan of the table.
-	ignoresDrain := func(c *discovery.Cluster) bool { return c != local && !c.Knows(discovery.Drainable) }
-	if !slices.ContainsFunc(records, ignoresDrain) {
-		return nil
-	}
-
-	samples := w.table.Shapes(local.Name) // one service for each combination of settings
-	isAnyDrained := slices.ContainsFunc(samples, func(s discovery.Shape) bool { return local.Drained || s.Service.Drained })
-	if !isAnyDrained {
-		return nil
-	}
-
-	w.table.Scan(func(e *discovery.Entry) bool {
-		localService := e.Candidate(local.Name)
-		isDrained := localService != nil && (local.Drained || localService.Drained)
-		if isDrained && w.canServeRemotely(e.Key) {
-			services = append(services, e.Key)
-		}
-		return true
-	})
-	return services
 }

@@ -82,16 +82,16 @@ func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
 	others := []*discovery.Service{service("both", 1, false), service("asleep", 0, false), service("own", 1, false)}
 	own(true)
 	publish(west, others...)
-	require.Empty(t, w.hiddenServices(), "all clusters know what drained means")
+	require.Empty(t, w.servicesToHide(), "all clusters know what drained means")
 	west.Features = nil
 	publish(west, others...)
-	require.ElementsMatch(t, []discovery.Key{"both.shop", "own.shop"}, w.hiddenServices())
+	require.ElementsMatch(t, []discovery.Key{"both.shop", "own.shop"}, w.servicesToHide())
 	own(false)
-	require.Equal(t, []discovery.Key{"own.shop"}, w.hiddenServices())
+	require.Equal(t, []discovery.Key{"own.shop"}, w.servicesToHide())
 	west.Drained = true
 	publish(west, others...)
-	require.Empty(t, w.hiddenServices(), "then west does not want the clients either")
+	require.Empty(t, w.servicesToHide(), "then west does not want the clients either")
 	west.Drained, west.GatewaySets = false, nil
 	publish(west, others...)
-	require.Empty(t, w.hiddenServices(), "clients cannot reach west")
+	require.Empty(t, w.servicesToHide(), "clients cannot reach west")
 }

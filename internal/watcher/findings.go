@@ -32,28 +32,42 @@ func (f *findings) Found(update kube.Finding) {
 		byObject = f.notes
 	}
 
-	// An update has either an object's findings about published hosts, or all its other findings. Keep the group that
-	// this update is not about.
-	kept := slices.DeleteFunc(slices.Clone(byObject[name]), func(old finding.Finding) bool {
-		isAboutHosts := old.Code == finding.NotPublished
-		return isAboutHosts == update.IsAboutHosts
-	})
-	kept = append(kept, found...)
-
-	if len(kept) == 0 {
-		delete(byObject, name)
+	// The source checks isthmus.dev/publish separately from the rest of an object, and sends an update for each check.
+	// For example, an update about the hosts of a VirtualService must keep the findings about its routes.
+	aboutHosts, others := splitHostFindings(byObject[name])
+	if update.IsAboutHosts {
+		byObject[name] = slices.Concat(others, found)
 	} else {
-		byObject[name] = kept
+		byObject[name] = slices.Concat(aboutHosts, found)
 	}
+
+	if len(byObject[name]) == 0 {
+		delete(byObject, name)
+	}
+}
+
+// splitHostFindings separates the findings about published hosts from the others.
+func splitHostFindings(all []finding.Finding) (aboutHosts, others []finding.Finding) {
+	for _, f := range all {
+		if f.Code == finding.NotPublished {
+			aboutHosts = append(aboutHosts, f)
+		} else {
+			others = append(others, f)
+		}
+	}
+	return aboutHosts, others
 }
 
 // toStatusEntry returns the name under which status lists an object, such as "Ingress shop/web", and the findings to list.
 func toStatusEntry(update kube.Finding) (name string, found []finding.Finding) {
+	found = update.Typed
+
+	// Two kinds of updates are not about a Kubernetes object.
 	switch update.Kind {
 	case "": // about the cluster's gateway sets, which status expects under the empty name
-		return "", update.Typed
+		return "", found
 	case "manifest":
-		return "a manifest", update.Typed
+		return "a manifest", found
 	}
 
 	name = update.Kind + " " + update.Object.String()
@@ -62,7 +76,7 @@ func toStatusEntry(update kube.Finding) (name string, found []finding.Finding) {
 	}
 
 	// Status finds missing gateways itself, in the table.
-	return name, slices.DeleteFunc(slices.Clone(update.Typed), isMissingGateway)
+	return name, slices.DeleteFunc(slices.Clone(found), isMissingGateway)
 }
 
 func isMissingGateway(f finding.Finding) bool {

@@ -80,8 +80,8 @@ func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 		// The tunnel.
 		TunnelProblem: w.tunnelProblem,
 		Pods:          w.pods,
-		IsNeeded:      w.imports.HasRouted, // whether any Service's endpoints depend on a running watcher
-		IsListed:      w.ownPods.isListed,  // whether clients are still sent to a tunnel Pod
+		IsNeeded:      w.imports.HasRouted,       // whether any Service's endpoints depend on a running watcher
+		IsListed:      w.ownPods.receivesTraffic, // whether clients are still sent to a tunnel Pod
 	}
 }
 

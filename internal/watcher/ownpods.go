@@ -69,10 +69,12 @@ func (o *ownPods) endpoints(service, port string) iter.Seq2[netip.AddrPort, disc
 			if i < 0 || slice.AddressType != found[0].AddressType {
 				continue
 			}
+
+			number := uint16(*slice.Ports[i].Port)
 			for _, e := range slice.Endpoints {
 				firstAddress := cmp.Or(e.Addresses...)
 				addr, err := netip.ParseAddr(firstAddress)
-				if err == nil && !yield(netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)), e) {
+				if err == nil && !yield(netip.AddrPortFrom(addr, number), e) {
 					return
 				}
 			}
@@ -80,34 +82,43 @@ func (o *ownPods) endpoints(service, port string) iter.Seq2[netip.AddrPort, disc
 	}
 }
 
-// isListed reports whether the tunnel Pod with these addresses is a ready endpoint of an importing Service or a
-// virtual IP. A terminating tunnel Pod queries this, to keep serving while clients are sent to it. known is false
-// until the source has read the cluster.
-func (o *ownPods) isListed(addrs []netip.Addr) (listed, known bool) {
+// receivesTraffic reports whether Kubernetes still sends clients to the tunnel Pod with these addresses. A terminating
+// tunnel Pod keeps serving until that ends. isSynced is false until the source has read the cluster.
+func (o *ownPods) receivesTraffic(podAddrs []netip.Addr) (receives, isSynced bool) {
 	if o.source == nil {
 		return false, true
 	}
+	all, isSynced := o.slicesToTunnel()
+	if !isSynced {
+		return false, false
+	}
 
-	all := o.source.ImportSlices()
-	// A virtual IP is a Service that the watcher has created, under one of these two settings of watcher.yaml.
-	for _, setting := range []string{virtualSetting, mcsSetting} {
+	isPodAddr := func(text string) bool {
+		addr, _ := netip.ParseAddr(text) // an invalid address matches nothing
+		return slices.Contains(podAddrs, addr)
+	}
+	for _, slice := range all {
+		for _, e := range slice.Endpoints {
+			if ptr.Deref(e.Conditions.Ready, true) && slices.ContainsFunc(e.Addresses, isPodAddr) {
+				return true, true
+			}
+		}
+	}
+	return false, true
+}
+
+// slicesToTunnel returns the EndpointSlices that may point to tunnel Pods: those of the users' Services with
+// isthmus.dev/import, and those of the Services that Isthmus creates as virtual IPs.
+func (o *ownPods) slicesToTunnel() (all []*discoveryv1.EndpointSlice, isSynced bool) {
+	all = o.source.ImportSlices()
+	for _, setting := range []string{virtualSetting, mcsSetting} { // the settings of watcher.yaml that create virtual IPs
 		created := o.source.CreatedServices(setting)
 		if created == nil {
-			return false, false
+			return nil, false
 		}
 		for _, svc := range created {
 			all = append(all, o.source.Slices(discovery.MakeKey(svc.Namespace, svc.Name))...)
 		}
 	}
-
-	isPodsAddress := func(text string) bool {
-		addr, _ := netip.ParseAddr(text) // an invalid address matches nothing
-		return slices.Contains(addrs, addr)
-	}
-	listsPod := func(slice *discoveryv1.EndpointSlice) bool {
-		return slices.ContainsFunc(slice.Endpoints, func(e discoveryv1.Endpoint) bool {
-			return ptr.Deref(e.Conditions.Ready, true) && slices.ContainsFunc(e.Addresses, isPodsAddress)
-		})
-	}
-	return slices.ContainsFunc(all, listsPod), true
+	return all, true
 }

@@ -5,13 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
-	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
@@ -36,12 +32,11 @@ func (w *Watcher) relayClient() *relay.Client {
 	return &relay.Client{Identity: w.identity, Dial: relay.Direct}
 }
 
-// dialRelay connects to a watcher of a relay. It tries the hops and then the gossip seeds, with staggered starts, and
-// returns the first connection that succeeds.
+// dialRelay connects to a watcher of a relay. It tries all known addresses with staggered starts, and returns
+// the first connection that succeeds.
 func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, error) {
-	client := w.relayClient()
-	hops, seeds := w.relayAddresses(cluster)
-	if len(hops)+len(seeds) == 0 {
+	dialers := w.relayDialers(cluster)
+	if len(dialers) == 0 {
 		return nil, errors.New("no address is known")
 	}
 
@@ -53,78 +48,50 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 	}
 	tlsConfig := w.identity.Client(verifyPeer, cluster+"."+w.config.Clusterset, replica.ALPN)
 
-	// connect tries address i of the list that has the hops first, and then the seeds.
-	connect := func(ctx context.Context, i int) (conn net.Conn, err error) {
-		var address string
-		if i < len(hops) {
-			address = hops[i].Addr
-			conn, err = client.Watcher(ctx, hops[i])
-		} else {
-			address = seeds[i-len(hops)]
-			conn, err = client.Dial(ctx, address)
-		}
+	connect := func(ctx context.Context, i int) (net.Conn, error) {
+		conn, err := dialers[i].dial(ctx)
 		if err != nil {
 			return nil, err
 		}
-		return relay.Secure(ctx, conn, address, tlsConfig)
+		return relay.Secure(ctx, conn, dialers[i].address, tlsConfig)
 	}
 
-	// If the race takes long, Open starts another one beside it.
+	// A load balancer may pick a frozen Pod, so Open repeats the whole race in parallel if it takes long.
 	return relay.Open(ctx, func(ctx context.Context, _ int) (net.Conn, error) {
-		return dial.Race(ctx, len(hops)+len(seeds), relay.Stagger, connect)
+		return dial.Race(ctx, len(dialers), relay.Stagger, connect)
 	})
 }
 
-// relayAddresses returns where a relay's watchers may be reached: through the relay's tunnel, or directly at a gossip
-// seed. An address in `via` replaces all others.
-func (w *Watcher) relayAddresses(cluster string) (hops []relay.Hop, seeds []string) {
-	hops = w.paths().Hops(cluster)
-	seeds = w.live.Load().Gossip.Join
+// relayDialer connects to a relay's watchers at one address.
+type relayDialer struct {
+	address string
+	dial    func(context.Context) (net.Conn, error)
+}
+
+// relayDialers returns the dialers for a relay in the order to try: through the relay's tunnel, and then directly to
+// the gossip seeds.
+func (w *Watcher) relayDialers(cluster string) (all []relayDialer) {
+	client := w.relayClient()
+	hops := w.paths().Hops(cluster)
+	seeds := w.live.Load().Gossip.Join
+
+	// An address in `via` replaces all others.
 	for _, r := range w.config.Relays() {
 		if r.Cluster == cluster && r.Address != "" {
 			hops = []relay.Hop{{Relay: cluster, Addr: r.Address}}
 			seeds = nil
 		}
 	}
-	return hops, seeds
-}
 
-// checkRelayed is the health check of a tunnel behind a relay. It returns probe.ErrDirect to the prober if the target
-// is not behind one.
-func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Duration, error) {
-	paths := w.paths()
-	via := paths.View().RelayAt(t.Cluster, t.Addr)
-	if via == "" {
-		return 0, probe.ErrDirect
+	for _, hop := range hops {
+		throughTunnel := func(ctx context.Context) (net.Conn, error) { return client.Watcher(ctx, hop) }
+		all = append(all, relayDialer{address: hop.Addr, dial: throughTunnel})
 	}
-
-	hops := paths.Hops(via)
-	if via == paths.Cluster { // the local cluster is the relay
-		hops = w.localHops()
+	for _, seed := range seeds {
+		directly := func(ctx context.Context) (net.Conn, error) { return client.Dial(ctx, seed) }
+		all = append(all, relayDialer{address: seed, dial: directly})
 	}
-	if len(hops) == 0 {
-		return 0, fmt.Errorf("the tunnel of %s has no known address", via)
-	}
-
-	// relayChecks reuses an open connection, so it would pass even while the HTTP proxy rejects new ones. After a
-	// rejection, check with a new connection instead.
-	if w.isPrivate() && w.config.Proxy.Rejected(hops[0].Addr) {
-		return w.relayClient().CheckAny(ctx, hops, t.Cluster)
-	}
-	return w.relayChecks.Check(ctx, hops, t.Cluster)
-}
-
-// localHops returns the addresses of the local tunnel.
-func (w *Watcher) localHops() (hops []relay.Hop) {
-	if listen := w.config.Tunnel.Listen; listen != "" {
-		return []relay.Hop{{Relay: w.config.Cluster, Addr: dialable(listen)}}
-	}
-
-	for _, pod := range w.ownPods.tunnels() {
-		addr := netip.AddrPortFrom(pod.Addr(), config.DefaultTunnelPort)
-		hops = append(hops, relay.Hop{Relay: w.config.Cluster, Addr: addr.String()})
-	}
-	return hops
+	return all
 }
 
 // localAddress returns what a watcher of a private cluster advertises to the cluster's other watchers: the host's first

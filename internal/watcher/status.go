@@ -4,20 +4,15 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"k8s.io/utils/ptr"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -48,7 +43,7 @@ func (w *Watcher) state() status.State {
 		Replica:    w.replica.Findings(),
 
 		// Local objects.
-		Outdated:  w.outdated(),
+		Outdated:  w.outdatedObjects(),
 		Troubles:  problems,
 		Notes:     notes,
 		Servers:   w.describeServers,
@@ -64,8 +59,8 @@ func (w *Watcher) state() status.State {
 		Gaps:      w.decider.Gaps,
 
 		// Virtual IPs.
-		NoVirtualIP: w.virtual.currentPlan().Missing,
-		NoImports:   w.virtual.currentPlan().Refused,
+		NoVirtualIP: w.virtual.currentPlan().Missing, // how many services exceed import.maxVirtualIPs
+		NoImports:   w.virtual.currentPlan().Refused, // ServiceImports are enabled, but namespaces cannot be read
 		VirtualIPs:  c.Import.VirtualIPs,
 
 		// Connections between clusters: the gossip port and the tunnel.
@@ -111,36 +106,6 @@ func (w *Watcher) addLocalStatus(s *status.State) {
 	s.NoAddressSince = problem.since
 }
 
-// addMemberStatus adds the connected watchers, and those of their clusters that are absent from the table.
-func (w *Watcher) addMemberStatus(s *status.State, c *config.Config) {
-	accepted := c.Import.Accepted()
-	var absent []string
-	for _, m := range w.connectedWatchers() {
-		isExpected := m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && !w.replica.Retired(m.Cluster)
-		if isExpected && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
-			absent = append(absent, m.Cluster)
-		}
-		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})
-	}
-	s.Absent = w.absent.update(absent)
-
-	// A routing rule that matches no cluster in the table may be meant for an absent one.
-	s.Site = w.site()
-	if len(absent) > 0 {
-		s.Site.Table = nil // says that the remote clusters are not all known
-	}
-}
-
-// connectedWatchers returns the members of the gossip pool and the peers of relay sessions, ordered by name.
-func (w *Watcher) connectedWatchers() []gossip.Member {
-	members := slices.Clone(w.pool.Members())
-	for _, p := range w.replica.Sessions() {
-		members = append(members, gossip.Member{Name: p.Name, Cluster: p.Cluster})
-	}
-	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
-	return members
-}
-
 // addCertificateStatus adds the revocations, and when the watcher's certificate expires.
 func (w *Watcher) addCertificateStatus(s *status.State, c *config.Config) {
 	s.OwnRevoked = w.identity.Ledger().CheckOwn(c.Cluster)
@@ -153,13 +118,6 @@ func (w *Watcher) addCertificateStatus(s *status.State, c *config.Config) {
 	if !w.identity.Plaintext() {
 		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
 	}
-}
-
-// seedFindings returns the problems with gossip.join. The cluster's other watchers are seeds too, but they come and go.
-func (w *Watcher) seedFindings(c *config.Config) []finding.Finding {
-	return slices.DeleteFunc(w.pool.Findings(), func(f finding.Finding) bool {
-		return !slices.Contains(c.Gossip.Join, f.Subject.Object)
-	})
 }
 
 func (w *Watcher) describeConfig(c *config.Config, last reloadResult) api.Config {
@@ -184,41 +142,26 @@ func (w *Watcher) publishingProblem() error {
 	return nil
 }
 
-// outdated returns the services whose managed objects differ from the desired state.
-func (w *Watcher) outdated() []kube.Outdated {
+// outdatedObjects returns the services for which the Kubernetes objects that Isthmus writes differ from the desired state.
+func (w *Watcher) outdatedObjects() []kube.Outdated {
 	isImport := func(o kube.Outdated) bool { return o.Setting == failover.Setting }
 	all := slices.DeleteFunc(w.source.Outdated(), isImport) // State.Imports reports those
 
-	lastHeartbeat, wasHeard := w.replica.Heard(w.config.Cluster)
-	hasOtherLeader := !w.publisher.Publishes() && wasHeard && time.Since(lastHeartbeat) <= locality.SilentAfter
-	if !hasOtherLeader {
-		return all
+	// The leader may see different gateway health, and so give a virtual IP other endpoints than this watcher expects.
+	if w.hasOtherLeader() {
+		all = slices.DeleteFunc(all, w.isWorkingVirtualIP)
 	}
-
-	// The leader may see different gateway health, and so write other endpoints than this watcher expects. Do not
-	// report that difference for a virtual IP that exists and has no other problem.
-	return slices.DeleteFunc(all, func(o kube.Outdated) bool {
-		isVirtualIP := o.Setting == virtualSetting || o.Setting == mcsSetting
-		return isVirtualIP && o.Problem == "" && len(w.replica.Gateways().VirtualIPs(o.Service)) > 0
-	})
+	return all
 }
 
-// firstSeen tracks when each name first appeared in a list. Only Watcher.state updates it, which
-// status.Server.RunSampler calls every second.
-type firstSeen struct {
-	mu    sync.Mutex
-	names map[string]time.Time // guarded by mu
+// hasOtherLeader reports whether another local watcher leads, which the local cluster's recent heartbeat shows.
+func (w *Watcher) hasOtherLeader() bool {
+	at, hasHeartbeat := w.replica.Heard(w.config.Cluster)
+	return !w.publisher.Publishes() && hasHeartbeat && time.Since(at) <= locality.SilentAfter
 }
 
-// update replaces the list. The result must not be modified.
-func (s *firstSeen) update(names []string) map[string]time.Time {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	next := map[string]time.Time{}
-	for _, name := range names {
-		next[name] = cmp.Or(s.names[name], time.Now())
-	}
-	s.names = next
-	return next
+// isWorkingVirtualIP reports whether o is a virtual IP that has an address and no error.
+func (w *Watcher) isWorkingVirtualIP(o kube.Outdated) bool {
+	isVirtualIP := o.Setting == virtualSetting || o.Setting == mcsSetting
+	return isVirtualIP && o.Problem == "" && len(w.replica.Gateways().VirtualIPs(o.Service)) > 0
 }

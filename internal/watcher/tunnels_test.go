@@ -83,12 +83,12 @@ func (l listing) CreatedServices(setting string) map[discovery.Key]*corev1.Servi
 
 func TestTunnelPodIsListed(t *testing.T) {
 	v := &ownPods{source: listing{}}
-	_, known := v.isListed(nil)
+	_, known := v.receivesTraffic(nil)
 	require.False(t, known)
 
 	v.source = listing{isSynced: true, ready: map[string]string{"import": "10.0.0.1", "virtual": "10.0.0.2", "standard": "fd00::3"}}
 	for addr, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": true, "fd00::3": true, "10.0.0.9": false, "10.0.0.4": false} {
-		listed, known := v.isListed([]netip.Addr{netip.MustParseAddr(addr)})
+		listed, known := v.receivesTraffic([]netip.Addr{netip.MustParseAddr(addr)})
 		require.True(t, known)
 		require.Equal(t, want, listed, addr)
 	}

@@ -16,8 +16,11 @@ import (
 )
 
 // virtualServices reconciles the virtual IPs on Kubernetes, where each is the ClusterIP of a Service that Isthmus
-// creates. It reads the existing objects from the source, and package virtual computes a plan from them. The source
-// then gets the desired objects from the callbacks that makers returns, and the leader's source writes them.
+// creates. A reconciliation has three steps:
+//
+//  1. Package virtual computes a plan from the table and the existing objects.
+//  2. The services whose plan has changed are enqueued in the source, which is the watcher's Kubernetes controller.
+//  3. For each, the source gets the desired objects from a callback, a [kube.Maker]. The leader's source writes them.
 type virtualServices struct {
 	ips       *virtualIPs // keeps the plan
 	source    objects
@@ -35,19 +38,6 @@ const (
 	// mcsSetting asks for them in the services' own namespaces, with ServiceImports of the Multi-Cluster Services API.
 	mcsSetting = "mcs"
 )
-
-// objects is the part of [kube.Source] that virtual IPs need.
-type objects interface {
-	LookAt(service discovery.Key)                                     // enqueues a service for reconciliation
-	CreatedServices(setting string) map[discovery.Key]*corev1.Service // nil until the cluster has been read
-	CreatedChanged() <-chan struct{}
-	Namespace(name string) *corev1.Namespace
-	Service(service discovery.Key) *corev1.Service
-	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
-	ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice
-	ImportSlices() []*discoveryv1.EndpointSlice
-	SelectsPods(service discovery.Key) bool
-}
 
 // run reconciles the virtual IPs until ctx ends.
 func (v *virtualServices) run(ctx context.Context) error {
@@ -79,82 +69,6 @@ func (v *virtualServices) reconcileKubernetes() {
 		v.source.LookAt(service)
 	}
 	v.ips.announce(plan.Usable, plan.Ports)
-}
-
-// readInputs gathers the inputs of a plan. isSynced is false until the source has read the cluster.
-func (v *virtualServices) readInputs(c *config.Config) (inputs virtual.World, isSynced bool) {
-	inputs = v.ips.commonInputs(c)
-	existing := v.existing()
-	if existing == nil {
-		return inputs, false
-	}
-
-	inputs.Existing = existing
-	inputs.Slices = func(service discovery.Key) []*discoveryv1.EndpointSlice {
-		namespace := v.namespace
-		if isMCS := existing[service].Standard; isMCS {
-			namespace, _ = service.Split()
-		}
-		return v.source.Slices(discovery.MakeKey(namespace, virtual.Name(service)))
-	}
-
-	tunnelKey := discovery.MakeKey(v.namespace, tunnelService)
-	inputs.Tunnel = v.source.Slices(tunnelKey)
-	if svc := v.source.Service(tunnelKey); svc != nil {
-		inputs.TunnelSelector = svc.Spec.Selector
-	}
-
-	// The tunnel listens on separate ports for each service. Two kinds of EndpointSlices show which ports are assigned
-	// already: reservations, which exist only to record that, and the slices of importing Services.
-	inputs.Reserved = v.source.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
-	inputs.Listed = v.source.ImportSlices()
-
-	if c.MCS {
-		inputs.Namespace = v.source.Namespace
-	}
-	return inputs, true
-}
-
-// existing returns the virtual IPs that Kubernetes has, or nil if they are not known yet.
-func (v *virtualServices) existing() map[discovery.Key]virtual.Existing {
-	existing := map[discovery.Key]virtual.Existing{}
-	for _, setting := range []string{virtualSetting, mcsSetting} {
-		created := v.source.CreatedServices(setting)
-		if created == nil {
-			return nil
-		}
-
-		isMCS := setting == mcsSetting
-		for service, svc := range created {
-			// Tenants can forge a Service in their own namespace, so one in the watcher's namespace wins.
-			_, isInWatcherNamespace := existing[service]
-			if isMCS && isInWatcherNamespace {
-				continue
-			}
-			if isMCS && svc.Name != virtual.Name(service) {
-				continue
-			}
-			existing[service] = v.describeExisting(svc, isMCS)
-		}
-	}
-	return existing
-}
-
-// describeExisting describes the Service of a virtual IP. If it has a selector, Kubernetes writes its EndpointSlices:
-// Empty says that there are none yet, and Selects that Kubernetes has put endpoints into them.
-func (v *virtualServices) describeExisting(svc *corev1.Service, isMCS bool) virtual.Existing {
-	ip := virtual.Existing{
-		Addresses: svc.Spec.ClusterIPs,
-		Standard:  isMCS,
-		Ports:     svc.Spec.Ports,
-		Selector:  len(svc.Spec.Selector) > 0,
-	}
-	if ip.Selector {
-		key := discovery.MakeKey(svc.Namespace, svc.Name)
-		ip.Empty = len(v.source.Slices(key)) == 0
-		ip.Selects = v.source.SelectsPods(key)
-	}
-	return ip
 }
 
 // updateRetired sets isRetired. If a retirement is undone, it stays set until the leader has published the local
@@ -189,14 +103,16 @@ func (v *virtualServices) makers() map[string]kube.Maker {
 	}
 }
 
-// makerFor returns the maker for virtualSetting or mcsSetting.
+// makerFor returns the maker for virtualSetting or mcsSetting. Its second result says whether the desired objects are
+// known yet.
 func (v *virtualServices) makerFor(setting string) kube.Maker {
 	isMCS := setting == mcsSetting
 	return func(service discovery.Key) (wanted []kube.Object, known bool) {
 		plan := v.ips.currentPlan()
 		all, known := plan.Objects(service, isMCS, v.namespace, v.source.ServingSlices(service))
 
-		// All reservations are in the watcher's namespace, and so belong to virtualSetting.
+		// A reservation is an EndpointSlice that records which of the tunnel's ports a service has. It is always in the
+		// watcher's namespace, and so belongs to virtualSetting.
 		if reservation := plan.Reservation(service, v.namespace); reservation != nil && !isMCS {
 			all = append(all, reservation)
 		}
@@ -206,4 +122,17 @@ func (v *virtualServices) makerFor(setting string) kube.Maker {
 		}
 		return wanted, known
 	}
+}
+
+// objects is the part of [kube.Source] that virtual IPs need.
+type objects interface {
+	LookAt(service discovery.Key)                                     // enqueues a service for reconciliation
+	CreatedServices(setting string) map[discovery.Key]*corev1.Service // nil until the cluster has been read
+	CreatedChanged() <-chan struct{}
+	Namespace(name string) *corev1.Namespace
+	Service(service discovery.Key) *corev1.Service
+	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
+	ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice
+	ImportSlices() []*discoveryv1.EndpointSlice
+	SelectsPods(service discovery.Key) bool
 }
