@@ -18,14 +18,14 @@ func (c *Cluster) Knows(feature string) bool { return slices.Contains(c.Features
 // refuse all changes of a cluster that publishes an item of more than 16 KiB.
 const Tolerant = "tolerant"
 
-// Drainable is the feature of clusters that know what Drained means. Others see no endpoints of a drained
-// service that another cluster serves.
+// Drainable is the feature of clusters that honour [Cluster.Drained]. For the sake of older ones, a drained cluster
+// hides the endpoints of each service that another cluster serves.
 const Drainable = "drain"
 
 // Revocable is the feature of versions that refuse revoked certificates and expired invitations.
 const Revocable = "revoke"
 
-// Closable is the feature of versions whose tunnels honour CloseAt.
+// Closable is the feature of versions whose tunnels honour [Cluster.CloseAt].
 const Closable = "close"
 
 // Relayed is the feature of versions that reach private clusters.
@@ -40,5 +40,6 @@ const Prioritizing = "priority"
 // Limiting is the feature of versions whose tunnels follow [Failover.MaxRequests].
 const Limiting = "max-requests"
 
-// Instanced is the feature of versions that publish [Cluster.Instance], so that "" means that it equals the UID.
+// Instanced is the feature of versions that publish [Cluster.Instance]. Only with this feature does an empty
+// Instance mean "the same as the UID" instead of "unknown".
 const Instanced = "instance"

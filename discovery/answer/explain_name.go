@@ -43,7 +43,8 @@ func (d *Decider) resolveName(name string) (*target, error) {
 		return nil, d.unknownNameError(name, plain, labels)
 	}
 
-	// The zone is unknown, so try each position of NAME.NAMESPACE, the one with the longest prefix first.
+	// The zone is unknown, so try each position of NAME.NAMESPACE, the one with the longest prefix first. For example,
+	// east.web.shop.global is first read as the service shop.global, then as web.shop, and last as east.web.
 	for n := min(maxPrefixLabels, len(labels)-2); n >= 0; n-- {
 		prefix, rest := labels[:n], labels[n:]
 		service, namespace, zone := rest[0], rest[1], rest[2:]
@@ -102,12 +103,15 @@ func (d *Decider) isCluster(name string) bool {
 }
 
 // clusterTarget returns the target for a service in one of the clusters that export it.
+//
+// An entry's key decides which virtual IP its clients get. Behind the tunnel, a single cluster or member may have a
+// virtual IP besides that of the whole service, and has a key of its own for it.
 func (d *Decider) clusterTarget(e *discovery.Entry, cluster string) *target {
 	i := slices.IndexFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster == cluster })
 	t := &target{cluster: cluster, entry: &discovery.Entry{Key: e.Key, Candidates: []discovery.Candidate{e.Candidates[i]}}}
 
 	if own := d.ClusterEntry(e, i); own != nil {
-		t.entry.Key = own.Key // the key selects the cluster's own virtual IP instead of the service's
+		t.entry.Key = own.Key
 	} else {
 		t.lacksOwnVirtualIP = len(e.Candidates) > 1
 	}
@@ -134,9 +138,14 @@ func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []s
 
 	// Narrow the cluster's entry to the member.
 	t.entry.Candidates[0].Service = member
-	if host != "" || t.entry.Key == e.Key { // an empty host name keeps the cluster's own virtual IP, if there is one
-		t.entry.Key = HostKey(host, cluster, member)
+
+	// A name with an empty first label, such as .east.web.shop, matches the endpoints that have no host name.
+	// They keep the virtual IP of their cluster.
+	clusterHasVirtualIP := t.entry.Key != e.Key
+	if host == "" && clusterHasVirtualIP {
+		return t, nil
 	}
+	t.entry.Key = HostKey(host, cluster, member)
 	return t, nil
 }
 

@@ -59,6 +59,7 @@ func mayHavePortGap(e *discovery.Entry, closed map[string]string) bool {
 	ports := e.Candidates[0].Service.Ports
 	hasSameNumber := func(x, y discovery.Port) bool { return x.Port == y.Port }
 	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+		// A port that is down is a gap too, but only if the service has another port that may still be up.
 		mayBePartlyDown := closed[c.Cluster] != "" && len(ports) > 1
 		return mayBePartlyDown || !slices.EqualFunc(c.Service.Ports, ports, hasSameNumber)
 	})

@@ -53,11 +53,12 @@ func (d *Decider) trafficOf(e *discovery.Entry, q Question) (*tunnelTraffic, err
 
 	query.Without = q.Without
 	if isPerRequest(query) {
-		r, err := requestOf(q)
+		// So far, the query has the rule for a request without a special method, path or header.
+		request, err := requestOf(q)
 		if err != nil {
 			return nil, err
 		}
-		query.Rule, query.RuleBy = d.RequestRules().Find(string(e.Key), r)
+		query.Rule, query.RuleBy = d.RequestRules().Find(string(e.Key), request)
 	}
 
 	verdict := world.Decide(query)

@@ -76,8 +76,9 @@ func (t *tracker) current() *state {
 	}
 
 	// Comparing thousands of gateways takes a millisecond. One query does it while the others use the previous state,
-	// unless the routing policy has changed.
-	if s == nil || s.viewer != viewer {
+	// unless the viewer has changed, which has the routing policy.
+	mustWait := s == nil || s.viewer != viewer
+	if mustWait {
 		t.mu.Lock()
 	} else if !t.mu.TryLock() {
 		return s

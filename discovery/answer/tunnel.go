@@ -8,6 +8,12 @@ import (
 
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which
 // routes to the local tunnel. The tunnel, and not DNS, then picks a cluster for each connection.
+//
+// For example, the clients are in west, and east is reachable only through the tunnel:
+//
+//   - Tunnelled and forwardsToTunnel are true, even while east is on standby. They describe only the virtual IP.
+//   - tunnelPicksCluster is true while DNS gives all clients that virtual IP, and false while some get west's ClusterIP.
+//   - bypassesTunnel is true if east is selected before the virtual IP exists, and DNS returns another cluster meanwhile.
 
 // Tunnelled reports whether the virtual IP routes to the local tunnel, because a remote cluster is reachable only
 // through it.
@@ -29,15 +35,15 @@ func (d *Decision) tunnelPicksCluster() bool {
 
 	// The name must resolve to the tunnel in the IP family that decides where clients go.
 	f := d.families.primary
-	plan := d.planWithin(f)
-	resolvesToTunnel := d.forwardsToTunnel() && d.virtual.route.hasAddress(f) && !plan.Empty()
+	familyPlan := d.planWithin(f) // unlike d.All, it considers only the clusters with an address of that family
+	resolvesToTunnel := d.forwardsToTunnel() && d.virtual.route.hasAddress(f) && !familyPlan.Empty()
 	if !resolvesToTunnel {
 		return false
 	}
 
 	// DNS must not send any clients straight to the local cluster's own Service.
-	local := d.virtual.directCluster
-	someConnectDirectly := local != noCluster && (d.All.Verdicts[local].In || plan.Verdicts[local].In)
+	local := d.virtual.directCluster // noCluster unless clients reach it without the virtual IP
+	someConnectDirectly := local != noCluster && (d.All.Verdicts[local].In || familyPlan.Verdicts[local].In)
 	return !someConnectDirectly
 }
 

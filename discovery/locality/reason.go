@@ -72,7 +72,7 @@ func (r Reason) FailsChecks() bool {
 // outReason returns why a candidate is out, given its most serious problem.
 func outReason(c *Candidate, problem impairment) Reason {
 	switch {
-	case c.isIgnored():
+	case c.isIgnored(): // the caller wants a decision without this cluster
 		return ReasonDrained
 	case c.lacksReadyEndpoint():
 		return ReasonNoReady
@@ -82,7 +82,7 @@ func outReason(c *Candidate, problem impairment) Reason {
 		return ReasonDownSilent
 	case problem == pathDown:
 		return ReasonDown
-	case c.isDrainedByOperator():
+	case c.isDrainedByOperator(): // a drain is reported even if the main port is down too
 		return ReasonDrained
 	case problem == mainPortDown:
 		return ReasonDown

@@ -19,6 +19,10 @@ import (
 
 // This file decides when host names are looked up. Each name belongs to a queue, usually one for each cluster, and a
 // goroutine goes through each queue again and again. One such pass is a round.
+//
+//	runQueue  starts rounds every few seconds: one each for the queue's new, quick and slow names
+//	runRound  starts a lookup for each name that is due, and lets those that hang continue in the background
+//	lookUp    resolves one name, and classifies it as quick or slow for the next round
 
 // lookupQueues has the host names to look up, and the limits that apply to all queues together.
 type lookupQueues struct {

@@ -242,8 +242,8 @@ func (p *Prober) SetHealth(h Health) error {
 	// The next checks were planned with the old interval, so plan them again.
 	for _, g := range p.groups {
 		for i, probe := range slices.SortedStableFunc(slices.Values(g.probes), byCheckOrder) {
-			probe.timeout = 0
-			probe.postponedUntil = time.Time{}
+			probe.timeout = 0                  // it may have been extended for a slow tunnel
+			probe.postponedUntil = time.Time{} // another watcher's check may have postponed this one
 			probe.turn.Reschedule(staggeredTime(time.Now(), p.startWindow(p.probeCount), i, len(g.probes)))
 		}
 		p.requestRebuildLocked(g)

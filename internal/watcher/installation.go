@@ -11,7 +11,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 )
 
-// Reports fit their remedies to the installation: which kind of source the cluster has, and whether it has a tunnel.
+// The remedy for a problem depends on how Isthmus is installed: where the cluster's Services come from, and whether it
+// has a tunnel. This file gathers those facts for the reports that suggest remedies.
 
 // installation returns what is installed in the local cluster. A tunnel counts even without a ready Pod or an address.
 func (w *Watcher) installation() capability.Installation {

@@ -19,7 +19,7 @@ func (q *query) serveMember(c discovery.Candidate, host string) (*dns.Msg, resul
 		Key:        answer.HostKey(host, c.Cluster, member),
 		Candidates: []discovery.Candidate{{Cluster: c.Cluster, Service: member}},
 	})
-	q.hasOwnVirtualIP = d.Tunnelled()
+	q.hasOwnVirtualIP = d.Tunnelled() // behind the tunnel, HostKey selects the member's virtual IP
 
 	switch {
 	case !d.Routes[onlyCluster].ReachesMember(c.Service):
@@ -39,7 +39,7 @@ func (q *query) unknownMemberResult(c discovery.Candidate) result {
 	switch {
 	case answer.KnowsMembers(c.Service):
 		return resultNXDomain
-	case c.Cluster == q.link.View().Cluster:
+	case c.Cluster == q.link.View().Cluster: // temporary: the watcher has yet to send the other local members
 		return q.fail(resultServFail, causeMoreMembers)
 	}
 	return q.fail(resultNoData, causeUnlisted)

@@ -26,6 +26,7 @@ func (q *query) serveWhy(e *discovery.Entry) (*dns.Msg, result) {
 // serveWhyOfParent answers _why.PARENT, where PARENT is any other name of a service, such as that of a cluster or a
 // member, or one in an MCS zone.
 func (q *query) serveWhyOfParent() (*dns.Msg, result) {
+	// Resolve PARENT first, to learn whether there is anything to explain.
 	parent := query{
 		Isthmus:    q.Isthmus,
 		clientAddr: q.clientAddr,
@@ -40,7 +41,7 @@ func (q *query) serveWhyOfParent() (*dns.Msg, result) {
 
 	_, res := parent.resolve()
 	belongsToService := parent.decision != nil && res != resultNXDomain
-	isExplainable := belongsToService || parent.cause != ""
+	isExplainable := belongsToService || parent.cause != "" // a cause says why the name has no answer
 	if !isExplainable {
 		return nil, resultNXDomain
 	}
@@ -49,7 +50,9 @@ func (q *query) serveWhyOfParent() (*dns.Msg, result) {
 
 // explainName returns the TXT lines for a resolved query: notes on the form of its name, then a line for each cluster.
 func (q *query) explainName() (lines [][]string) {
-	if n := parseName(q.zone.relative(q.name)); n.kind == nameScope && !n.prefer {
+	// A name may pin its answers to a topology zone or region, or only prefer that place: see scope.go.
+	n := parseName(q.zone.relative(q.name))
+	if isPinned := n.kind == nameScope && !n.prefer; isPinned {
 		note := "pin gives only addresses in " + n.place + ", and none behind the tunnel: otherwise use prefer"
 		lines = append(lines, []string{note})
 	}

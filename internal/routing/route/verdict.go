@@ -14,8 +14,12 @@ import (
 //
 // Package pathhealth makes the verdict. Its word for such a group is "path", as in Verdict.Paths and ByPath.
 
-// inferHealth adjusts the health of hops by what is known beyond their own checks: first by the verdict, then by the
-// checks of the other IP family. Last, it decides whether clients may use the hops that are still unchecked.
+// inferHealth adjusts the health of hops by what is known beyond their own checks. For a hop that has not been checked
+// yet, the first of these rules decides:
+//
+//  1. applyVerdict: it is down if its group is down. It counts as up if the cluster has too many addresses to check.
+//  2. failUncheckedFamily: it is down if all hops of the other IP family have failed.
+//  3. assumeUncheckedUp: it counts as up if its check may never come. Otherwise it stays unchecked.
 func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
 	verdict := v.verdictOf(c.cluster.Name)
 	for i := range hops {
@@ -36,8 +40,10 @@ func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
 	// If all failed gateways belong to one namespace, the group is down only for that namespace.
 	isGroupDown := group.Lost.Covers(OwnerOf(s))
 
-	// A partial verdict means that the cluster has too many addresses to check them all.
-	maySkipCheck := verdict.IsPartial && group.State != pathhealth.NoRoute
+	// A partial verdict means that the cluster has too many addresses to check them all. The checked ones then stand
+	// for their group, unless the watcher can check none, such as IPv6 addresses from a Pod that has only IPv4.
+	isGroupCheckable := group.State != pathhealth.NoRoute
+	maySkipCheck := verdict.IsPartial && isGroupCheckable
 
 	switch {
 	case h.Health == locality.GatewayUp: // a passed check outranks the verdict
@@ -76,8 +82,10 @@ func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
 
 // mustAwaitFirstCheck reports whether the hops that are still unchecked must pass a check before clients get them.
 func (v *View) mustAwaitFirstCheck(cluster string, hops []Hop) bool {
-	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
-	if cluster == v.live.Cluster || hops[0].Relay != "" {
+	// These could wait forever: only remote clusters check local gateways, and a path through a relay may be checked
+	// only while it is used.
+	isLocal := cluster == v.live.Cluster
+	if isLocal || hops[0].Relay != "" {
 		return false
 	}
 
