@@ -25,8 +25,8 @@ func (s *Service) Trim() {
 	s.Subsets = keepValid(s.Subsets, MaxSubsets, Subset.validate)
 	s.Gateways = trimGateways(s.Gateways)
 
-	// An empty list would allow all clients. So if no rule is valid, the list keeps its length. keepValid has then
-	// cleared its entries, and Validate rejects the record.
+	// An empty list would allow all clients. So if no rule is valid, s.Clients stays a list of empty strings, as
+	// keepValid has left it, and Validate rejects the record.
 	if rules := keepValid(s.Clients, MaxClients, validClientRule); len(rules) > 0 {
 		s.Clients = rules
 	}
@@ -100,7 +100,7 @@ func trimGateways(gateways []Gateway) []Gateway {
 	return keepValid(gateways, MaxGateways, valid)
 }
 
-// keepValid returns the valid entries of a list, at most limit.
+// keepValid returns the valid entries of a list, at most limit. It filters in place, and zeroes the freed entries.
 func keepValid[T any](list []T, limit int, valid func(T) error) []T {
 	return truncate(slices.DeleteFunc(list, func(v T) bool { return valid(v) != nil }), limit)
 }

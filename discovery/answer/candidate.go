@@ -33,7 +33,7 @@ func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []
 	countServing(e, candidates)
 	s.applyMissingHeartbeats(e, candidates)
 	if hasClosedPorts {
-		reopenUniquePorts(e, routes, candidates)
+		reopenUniquePorts(e, routes, candidates) // a port that seems down stays in use if no other cluster serves it
 	}
 	return routes, candidates
 }
@@ -51,17 +51,19 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 		Weight:    service.Weight,
 		Reach:     reach,
 		Freshness: s.liveness.freshness[c.Name],
-		Spare:     c.Drained || service.Drained,
+		Spare:     c.Drained || service.Drained, // used only if no other cluster can serve
 		Priority:  service.FailoverSettings().Priority,
-		Holds:     service.HoldsClients(),
+		Holds:     service.HoldsClients(), // its owner has delayed the failover
 		Health:    path.Health,
 	}
 
+	// The candidate gets the best health, the lowest round-trip time and the lowest latency band among its hops. A band
+	// is looked up, not computed from the time, because it also depends on the previous band (locality.NextBand).
 	health := s.health[c.Name]
 	for _, h := range path.Hops {
 		out.Gateway = max(out.Gateway, h.Health) // the hops are equally healthy, or never checked
 		if h.RTT == 0 {
-			continue
+			continue // not measured
 		}
 		if out.RTT == 0 || h.RTT < out.RTT {
 			out.RTT = h.RTT
@@ -76,7 +78,8 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 
 	// A cluster may have too many addresses to measure them all. The others count as being as near as its nearest.
 	isExternal := service.Kind == discovery.KindExternal
-	if out.RTT == 0 && path.Health.Evidence == pathhealth.ByPath && !isExternal {
+	isJudgedByOtherGateways := path.Health.Evidence == pathhealth.ByPath
+	if out.RTT == 0 && isJudgedByOtherGateways && !isExternal {
 		out.RTT, out.Band = health.nearest, health.nearestBand
 	}
 	return out

@@ -58,7 +58,10 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 
 	// Decide as for a query, but with the question's assumptions, and without the cache.
 	ex := d.newExplainer(s, viewer, name.entry)
-	unreachable := name.unreachableReason(&ex.routes[0]) // a name with a cluster has only one route
+
+	// A name such as db-0.east.db.shop selects one cluster or endpoint, so its entry has only one route. That route is
+	// useless if it also leads to others, as a gateway in front of several Pods does. Plain names have no such problem.
+	unreachable := name.unreachableReason(&ex.routes[0])
 	if unreachable != "" {
 		ex.routes[0] = Route{Reach: locality.NoAddress}
 		ex.candidates[0].Reach = locality.NoAddress
@@ -158,7 +161,7 @@ func (ex *explainer) assumeDown(clusters []string) error {
 	for _, name := range clusters {
 		i := slices.IndexFunc(ex.candidates, func(c locality.Candidate) bool { return c.Cluster == name })
 		if i != noCluster {
-			ex.candidates[i].Drained = true
+			ex.candidates[i].Drained = true // makes the decision ignore the cluster, unlike `isthmus drain`
 		} else if discovery.FindCluster(records, name) == nil {
 			return unknownClusterError(name, records)
 		}

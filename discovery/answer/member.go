@@ -44,13 +44,17 @@ func MemberOf(s *discovery.Service, host string) *discovery.Service {
 // KnowsMembers reports whether the record lists all ready endpoints, so that an unlisted host name does not exist. The
 // records of very large services are truncated.
 func KnowsMembers(s *discovery.Service) bool {
-	ready := uint32(0)
+	listedReady := uint32(0)
 	for i := range s.Endpoints {
 		if s.Endpoints[i].Ready {
-			ready++
+			listedReady++
 		}
 	}
-	return s.Kind != discovery.KindHeadless || ready >= s.Ready() || len(s.Endpoints) >= int(s.Total())
+
+	// Ready and Total also count the endpoints that are not listed.
+	listsAllReady := listedReady >= s.Ready() || len(s.Endpoints) >= int(s.Total())
+	mayHaveMembers := s.Kind == discovery.KindHeadless
+	return !mayHaveMembers || listsAllReady
 }
 
 // ReachesMember reports whether clients can address a specific endpoint. A gateway balances across all ready

@@ -38,7 +38,7 @@ const MaxPriorities = regularAndDemoted + 1 + Bands + MaxFailover + regularAndDe
 // tierOrder is the order of tiers for one viewer and policy. A tier's index is its rank, which becomes
 // Verdict.Priority. The order does not depend on the candidates, so it is stable when they change. The default is:
 //
-//	0 own, 1 zone, 2 region, 3 other
+//	0 own, 1 zone, 2 region, 3 other, 4 other (demoted)
 //
 // A distribute rule, which gives percentages to localities, puts the clusters that it matches before all of these.
 type tierOrder struct {

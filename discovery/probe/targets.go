@@ -13,6 +13,9 @@ import (
 //   - Cluster-wide gateways serve many services. They are the tunnel and the gateway sets, which the cluster's record
 //     lists for the services that have no gateway of their own.
 //   - The other gateways belong to one service, such as its load balancer or its node ports.
+//
+// Each target points to an origin, which says why it is checked: the kind of its gateway, the owner (a namespace or the
+// cluster's operator), and the position of its service in the order of checks.
 
 // Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
 //
@@ -26,7 +29,7 @@ func Of(table *discovery.Table, localCluster string) (all []Target) {
 	paths := route.Of(table, localCluster)
 	for _, cluster := range *table.Records() {
 		for _, t := range collectTargets(table, paths, clusterInputs{record: cluster}).targets {
-			if t.origin.Role == pathhealth.Gateway {
+			if t.origin.Role == pathhealth.Gateway { // not a sample
 				all = append(all, *t.Target)
 			}
 		}
@@ -39,8 +42,8 @@ type targetCollector struct {
 	in    clusterInputs
 	paths *route.View // says how local clients reach each service
 
-	ports gatewayPorts
-	order checkOrder
+	ports gatewayPorts // the targets at gateways so far, without duplicates
+	order checkOrder   // decides which services are checked first
 
 	hasDirectService bool       // clients connect to the endpoints of some service, over a shared network
 	endpoints        []endpoint // the endpoints of such services, from which the samples are drawn
@@ -84,8 +87,8 @@ func (c *targetCollector) addService(s *discovery.Service) {
 		}
 	}
 
-	// The entry for clients in other networks is checked even if local clients connect directly. It is their fallback,
-	// and its RTT gives the cluster's distance.
+	// The service's gateways or tunnel are checked even if local clients connect directly. They are the fallback, and
+	// their RTT gives the cluster's distance.
 	if path.Entry != route.Tunnel {
 		c.addServiceGateways(s, path.Gateways)
 	} else if !c.in.isTunnelIdle {
@@ -93,12 +96,13 @@ func (c *targetCollector) addService(s *discovery.Service) {
 	}
 }
 
-// addServiceGateways adds the ports that a service uses at its gateways.
+// addServiceGateways adds the ports that a service uses at its gateways. If any of them needs a new check, the
+// service gets the next position in the order of checks.
 func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []discovery.Gateway) {
 	usesGatewaySet := len(s.Gateways) == 0
 
 	var checks []discovery.PortCheck // a buffer that is reused
-	var added []*pathhealth.Origin
+	var newOrigins []*pathhealth.Origin
 	for i := range gateways {
 		g := &gateways[i]
 		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s)}
@@ -109,25 +113,25 @@ func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []di
 			}
 			use := portUse{gateway: g, check: check, origin: origin, isSecondary: n > 0}
 			if addsCheck := c.ports.add(&c.ports.perService, use); addsCheck {
-				added = append(added, origin)
+				newOrigins = append(newOrigins, origin)
 			}
 		}
 	}
-	c.order.assignNext(added)
+	c.order.assignNext(newOrigins)
 }
 
 // addClusterWide adds a gateway set or the tunnel.
 func (c *targetCollector) addClusterWide(gateways []discovery.Gateway) {
-	var added []*pathhealth.Origin
+	var newOrigins []*pathhealth.Origin
 	for i := range gateways {
 		g := &gateways[i]
 		origin := &pathhealth.Origin{Kind: pathhealth.Kind(g.Kind), Owner: pathhealth.Operator}
 		use := portUse{gateway: g, check: discovery.PortCheck{Port: g.Port, Check: g.Check}, origin: origin}
 		if addsCheck := c.ports.add(&c.ports.clusterWide, use); addsCheck {
-			added = append(added, origin)
+			newOrigins = append(newOrigins, origin)
 		}
 	}
-	c.order.assignNext(added)
+	c.order.assignNext(newOrigins)
 }
 
 // isClusterWide reports whether a target is owned by the cluster's operator, and not by a namespace.

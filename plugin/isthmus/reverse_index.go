@@ -60,10 +60,14 @@ type reverseCache struct {
 func (l *sharedLink) reverseIndex() *reverseIndex {
 	cache := &l.reverse
 	previous := cache.current.Load()
+	if previous != nil && !previous.needsRebuild(l) {
+		return previous
+	}
+
 	if previous == nil {
 		cache.mu.Lock() // there is no index to use meanwhile
-	} else if !previous.needsRebuild(l) || !cache.mu.TryLock() {
-		return previous
+	} else if !cache.mu.TryLock() {
+		return previous // another query is building the next one
 	}
 	defer cache.mu.Unlock()
 

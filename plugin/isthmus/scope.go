@@ -19,7 +19,8 @@ import (
 //
 // The form is that of "Zonal Names" in the README of CoreDNS's kubernetes plugin, which has _zone only.
 
-// serveScoped answers a name with a scope, from a decision over only the clusters and endpoints in that scope.
+// serveScoped answers a name with a scope, from a decision over only the clusters and endpoints in that scope. d is
+// the decision for the whole service, and cluster is the index of the cluster in the name, or anyCluster.
 func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	if q.qtype != dns.TypeA && q.qtype != dns.TypeAAAA && q.qtype != dns.TypeSRV && q.qtype != dns.TypeANY {
 		return nil, resultNoData
@@ -28,7 +29,7 @@ func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, 
 	if entry := q.entryInScope(d, cluster, n); len(entry.Candidates) > 0 {
 		scoped := q.decider.Decide(entry)
 		if !n.prefer || isWorthPreferring(scoped, d) {
-			q.scopePrefix = n.pinPrefix()
+			q.scopePrefix = n.pinPrefix() // keeps the targets of SRV records in the scope
 			if cluster != anyCluster {
 				cluster = onlyCluster // its index in the scoped entry
 			}
@@ -115,7 +116,7 @@ func (q *query) serviceInScope(c discovery.Candidate, reach locality.Reach, n na
 
 // resolvesToEndpoints reports whether clients get the addresses of a service's endpoints.
 func resolvesToEndpoints(s *discovery.Service, reach locality.Reach) bool {
-	if reach == locality.ByService {
+	if reach == locality.ByService { // the service is local
 		hasClusterIP := s.Kind == discovery.KindClusterIP && len(s.ClusterIPs) > 0
 		return !hasClusterIP
 	}

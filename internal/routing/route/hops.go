@@ -48,7 +48,7 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.Service) (hops []Hop, whyNone locality.Reach) {
 	var buffer [discovery.MaxPortChecks]discovery.PortCheck // avoids an allocation
 	checks := g.PortChecks(buffer[:0], service)
-	if hasNoPortToCheck(service, g) {
+	if hasNoPortToCheck(service, g) { // as for a UDP service, which relies on the address's other ports
 		wholeAddress := discovery.PortCheck{Port: 0, Main: true}
 		checks = append(buffer[:0], wholeAddress)
 	}

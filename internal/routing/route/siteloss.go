@@ -9,7 +9,8 @@ import (
 )
 
 // LossEvidence predicts how the watcher would notice that a remote export is down if its whole site stopped replying.
-// Status reports use it to say whether the service would fail over. From the best to the weakest, the results are:
+// Status reports use it to say whether the service would fail over. Better evidence has a greater value. From the best
+// to the weakest, the results are:
 //
 //	ByCheck       the export's own health checks would fail
 //	ByPath        the checks of the cluster's other gateways of the same kind and IP family would fail
@@ -23,7 +24,8 @@ func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Cove
 	const tunnelOnly = false
 	p := v.resolve(s.Key(), export, tunnelOnly)
 
-	// On a shared network, clients use no gateway. Heartbeats are evidence only for endpoints inside the cluster.
+	// On a shared network, clients use no gateway. The evidence that judges the export now would also show its loss.
+	// Endpoints inside the cluster fail with it, so for them there are at least the heartbeats.
 	if p.Reach == locality.ByEndpoint {
 		if HasExternalEndpoints(s) {
 			return p.Health.Evidence
@@ -46,6 +48,8 @@ func (h *Hop) lossEvidence(s *discovery.Service, verdict *pathhealth.Verdict, co
 	watcherHasRoute := verdict.Paths[group].State != pathhealth.NoRoute
 	hasOwnCheck := watcherHasRoute && h.Gateway.Check != discovery.CheckNone && h.Gateway.CheckPort(s) != 0
 	isAddressChecked := h.Evidence == pathhealth.ByCheck // a UDP service may rely on other ports of its address
+
+	// Witnessed says for which namespaces the group would count as down if all its gateways stopped replying.
 	isGroupChecked := coverage.Witnessed[group].Covers(OwnerOf(s))
 
 	switch {

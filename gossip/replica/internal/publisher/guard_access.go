@@ -42,8 +42,11 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 	if discovery.Kind(published.Kind) != discovery.KindExternal {
 		held.Pods = nil
 	}
+
+	// If Pods is nil, the tunnel dials the ClusterIP instead. That would be a loop for a Service that imports, because
+	// the tunnel may be among its endpoints. An empty list leaves the tunnel nothing to dial.
 	if mayRouteToTunnel(published) || mayRouteToTunnel(desired) {
-		held.Pods = &wire.ServicePods{} // unlike nil, an empty list keeps the tunnel from dialling the ClusterIP
+		held.Pods = &wire.ServicePods{}
 	}
 
 	if withdrawsTunnelAccess(published, desired) {
@@ -60,7 +63,8 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 	return value
 }
 
-// withdrawsTunnelAccess reports whether the source has taken a service, or one of its ports, out of the tunnel.
+// withdrawsTunnelAccess reports whether the source has taken a service, or one of its ports, out of the tunnel. That
+// includes a deleted service, for which desired is empty.
 func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 	if !published.Tunnel {
 		return false
@@ -73,7 +77,8 @@ func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 	return !desired.Tunnel || slices.ContainsFunc(published.Ports, isRemoved)
 }
 
-// mayRouteToTunnel reports whether a service's ClusterIP may route to the tunnel, instead of its own Pods.
+// mayRouteToTunnel reports whether a service's ClusterIP may route to the tunnel, instead of its own Pods. The record
+// then lists Pods to dial instead of the ClusterIP, not beside it.
 func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 
 // closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
