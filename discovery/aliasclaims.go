@@ -123,6 +123,7 @@ func claimOf(r *row, host, localCluster string) (c claim, ok bool) {
 }
 
 // addToParents adds delta to the count of each parent domain of a host.
+// The counts tell DNS that shop.example exists, and must not get NXDOMAIN, as long as www.shop.example is an alias.
 func addToParents(counts map[string]int, host string, delta int) {
 	for range AliasParents {
 		_, parent, found := strings.Cut(host, ".")

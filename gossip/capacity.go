@@ -82,6 +82,7 @@ func (r *roster) limitLostLocked(cluster string) {
 		}
 	}
 
+	// A full list is normally far above this limit too, because count then covers all clusters.
 	if count > maxPerCluster {
 		r.forgetLocked(oldest)
 	}

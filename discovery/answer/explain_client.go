@@ -47,6 +47,7 @@ func (d *Decider) viewerFrom(s *state, text string) (discovery.Viewer, error) {
 }
 
 // checkPlace rejects a misspelt cluster or region. Any other word is taken for a region without a cluster.
+// REGION/ZONE is always accepted.
 func checkPlace(text string, records []*discovery.Cluster, local discovery.Locality) error {
 	regions := []string{local.Region}
 	var clusters []string
@@ -58,9 +59,15 @@ func checkPlace(text string, records []*discovery.Cluster, local discovery.Local
 	// A region that differs from a known one only in its number, as us-east2 does from us-east1, is no typo.
 	const digits = "0123456789"
 	isSibling := func(region string) bool { return strings.TrimRight(region, digits) == strings.TrimRight(text, digits) }
+	if strings.Contains(text, "/") || slices.ContainsFunc(regions, isSibling) {
+		return nil
+	}
+
+	// A typo is one edit or swap away from a known name, as "wset" is from "west".
 	isUnlike := func(name string) bool { return name == "" || !suggest.IsSlip(text, name) }
-	near := suggest.Nearest(text, slices.DeleteFunc(append(clusters, regions...), isUnlike))
-	if near == "" || strings.Contains(text, "/") || slices.ContainsFunc(regions, isSibling) {
+	similar := slices.DeleteFunc(append(clusters, regions...), isUnlike)
+	near := suggest.Nearest(text, similar)
+	if near == "" {
 		return nil
 	}
 	return questionErrorf("from %.63q: no such cluster or region, did you mean %q? For a new region, write REGION/ZONE", text, near)
@@ -80,6 +87,7 @@ func (d *Decision) explainClient(addr netip.Addr) *Client {
 }
 
 // setAffinity records the cluster that the client sticks to for A queries and, if it differs, for AAAA queries.
+// If the answer is a virtual IP, it records that instead, because the virtual IP then picks the cluster.
 func (c *Client) setAffinity(d *Decision) {
 	pickCluster := func(p *locality.Plan) string {
 		i := p.PickFor(locality.ClientHash(c.Address))
@@ -95,6 +103,8 @@ func (c *Client) setAffinity(d *Decision) {
 
 	c.Cluster = pickCluster(d.answerPlan(ipv4))
 	c.ClusterIPv6 = pickCluster(d.answerPlan(ipv6))
+
+	// If there is only one cluster to report, it belongs in Cluster, even if only AAAA queries get it.
 	if c.Cluster == "" || c.Cluster == c.ClusterIPv6 {
 		c.Cluster = c.ClusterIPv6
 		c.ClusterIPv6 = ""

@@ -26,7 +26,7 @@ func (ex *explainer) explainClusters() []Explained {
 	return all
 }
 
-// rank orders clusters by state: in, standby, out.
+// rank orders clusters by state: in, standby, out. Standbys are ordered by their priority.
 func (x *Explained) rank() int {
 	switch x.State {
 	case stateIn:
@@ -62,9 +62,11 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 	if c.IsDown() {
 		x.Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
 	}
+
+	// A cluster that is not selected can still be in the answers of one IP family, in which the selected ones have failed.
 	if o.In {
 		ex.decision.explainAnswers(cluster, &x)
-	} else if ex.tunnel == nil && !ex.decision.tunnelPicksCluster() { // it may have taken over in one IP family
+	} else if ex.tunnel == nil && !ex.decision.tunnelPicksCluster() { // DNS picks the cluster
 		x.Addresses = strings.Join(ex.decision.addressesOf(cluster), ",")
 	}
 
@@ -139,6 +141,8 @@ func (ex *explainer) problemOf(cluster int, o outcome) string {
 		return serving.NoVirtualIP.Remedy()
 	}
 
+	// The exposure is what the exporting cluster offers to remote clients. It may have a problem, such as "it has no
+	// gateway", or just a note, such as "its gateways listen on port 30080 instead of 80".
 	c := &ex.candidates[cluster]
 	exposure := ex.state.paths.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
 	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIPFor(cluster) == nil
@@ -162,12 +166,12 @@ func (ex *explainer) problemOf(cluster int, o outcome) string {
 // explainAllowedClients adds to the rule which clients the annotation isthmus.dev/clients admits.
 func (ex *explainer) explainAllowedClients(cluster int, x *Explained) {
 	export := ex.entry.Candidates[cluster]
-	if len(export.Service.Clients) == 0 || export.Service.Audit {
+	if len(export.Service.Clients) == 0 || export.Service.Audit { // in audit mode, other clients are only logged
 		return
 	}
 
 	restriction := "for clients in " + strings.Join(export.Service.Clients, ", ") + " only"
-	if ex.state.paths.IsHidden(export) {
+	if ex.state.paths.IsHidden(export) { // the viewer's whole cluster is excluded, so no other rule matters
 		x.Rule = restriction
 	} else {
 		x.Rule += "; " + restriction

@@ -7,11 +7,14 @@ import (
 
 // A selected cluster does not get its share of the traffic if it has no usable address in an IP family that clients use.
 // For example, IPv6-only clients cannot reach an IPv4 gateway. This file detects such a family gap, and gives the remedy.
+//
+// One family, the primary, decides where clients go: their only one, or else the one in which more traffic reaches
+// its selected cluster. The name usually resolves in the other family only if all selected clusters have that too.
 
 // missingFamily returns a family that clients use, in which a selected cluster has no usable address. For a cluster
 // behind the tunnel, the addresses that count are the service's virtual IPs.
 func (d *Decision) missingFamily(cluster int) (missing family, isMissing bool) {
-	if !d.All.Verdicts[cluster].In || d.tunnelPicksCluster() {
+	if !d.All.Verdicts[cluster].In || d.tunnelPicksCluster() { // the tunnel connects in either family
 		return missing, false
 	}
 
@@ -38,7 +41,8 @@ func (d *Decision) needsFamily(r *Route, f family) bool {
 		return !d.planWithin(f).Empty()
 	}
 
-	// Clients follow the answers in the primary family. The other counts only if failed checks have moved its answers.
+	// Lacking the other family usually costs no clients, because they use the primary. The exception is a failover: if
+	// the route's IPv6 addresses fail their checks, say, AAAA answers may send its clients to other clusters.
 	hasFailedOver := r.failsIn(f) && d.failsOver(f)
 	return f == d.families.primary || hasFailedOver
 }
@@ -58,6 +62,7 @@ func (d *Decision) describeFamilyGap(cluster int, f family) (text, remedy string
 		remedy = "check its gateway and the firewall"
 	}
 
+	// Add the consequence. In all cases but the first, the clients are taken to be dual-stack.
 	switch {
 	case !d.families.clients.HaveBoth():
 		text += ", so " + name + "-only clients cannot reach it"

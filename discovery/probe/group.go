@@ -117,7 +117,9 @@ func (p *targetProbe) wanted() wantedTarget { return wantedTarget{p.target, p.ob
 
 // compareWanted orders targets. A sample and a gateway at the same port differ, so each gets its own probe.
 func compareWanted(x, y wantedTarget) int {
-	return cmp.Or(x.compare(y.Target), compareBools(x.origin.Role == pathhealth.Gateway, y.origin.Role == pathhealth.Gateway))
+	xIsGateway := x.origin.Role == pathhealth.Gateway
+	yIsGateway := y.origin.Role == pathhealth.Gateway
+	return cmp.Or(x.compare(y.Target), compareBools(xIsGateway, yIsGateway))
 }
 
 // recordChange updates the group after a check, given the probe before and after it. It reports whether a snapshot is

@@ -19,6 +19,8 @@ import (
 //  2. recordLookupLocked stores the addresses that a lookup has found.
 //  3. resolvedTargets makes a target for each address, so that it is checked.
 //  4. addrsForClients selects the addresses that are published.
+//
+// A queue is a list of names that one goroutine looks up again and again, until the list is empty.
 
 // host is what is known of a host name. The prober's lock guards it.
 type host struct {
@@ -33,17 +35,18 @@ const maxNamesPerQueue = 1024
 // syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each new queue.
 // Names that stay keep their addresses.
 func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g *group) {
+	// Empty the queues, and fill them again. Their goroutines need the lock, so they see only the result.
 	before := g.hosts
 	p.lookups.emptyQueuesOf(before)
 	g.hosts = map[string]*host{}
 
-	var nextStart time.Duration
+	var nextStart time.Duration // new queues start one after another, to avoid a burst of queries
 	for _, t := range g.wanted.targets {
 		if t.Addr.IsValid() || g.hosts[t.Host] != nil {
 			continue
 		}
 		q := queueID{g.name, t.Queue}
-		queued, hasGoroutine := p.lookups.names[q]
+		queued, hasGoroutine := p.lookups.names[q] // an emptied queue keeps its key until its goroutine ends
 		if len(queued) >= maxNamesPerQueue {
 			continue
 		}

@@ -15,8 +15,8 @@ import (
 // checkOrder numbers the services of a cluster. Lower numbers are checked first. The first checks should cover many
 // namespaces and kinds of gateway, so the load balancers of a/x, a/y and b/z are checked in the order a/x, b/z, a/y.
 type checkOrder struct {
-	services int // how many have a number
-	seen     map[ownerAndKind]bool
+	services int                   // how many have a number
+	seen     map[ownerAndKind]bool // the combinations whose first service has a number
 }
 
 type ownerAndKind struct {
@@ -40,7 +40,7 @@ func (o *checkOrder) assignNext(origins []*pathhealth.Origin) {
 	o.seen[key] = true
 
 	for _, origin := range origins {
-		origin.Service = number
+		origin.Service = number // a probe has it as observed.Service
 	}
 }
 

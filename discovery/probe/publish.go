@@ -11,7 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// This file turns the probes of each group into a Snapshot.
+// This file turns the probes of each group into a Snapshot. Only the groups that are due are evaluated again, and the
+// others keep their part of the last one. Evaluating a group also asks package pathhealth for a judgement, which has
+// the verdict about the cluster and says which targets are condemned (inferred to be down).
 
 // groupSnapshot is one group's part of a Snapshot. It is immutable.
 type groupSnapshot struct {
@@ -49,6 +51,7 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 		}
 	}
 
+	// Sum up all groups, including those that were not due.
 	p.isAllDecided = true
 	for _, g := range p.groups {
 		p.isAllDecided = p.isAllDecided && g.published.isDecided && !g.needsRebuild
@@ -68,7 +71,8 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 	}
 
 	p.hasRemovedGroup = false
-	close(p.current.Swap(next).outdated)
+	previous := p.current.Swap(next)
+	close(previous.outdated) // wakes its readers
 	return isPending
 }
 
@@ -88,7 +92,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	}
 
 	s.hosts, s.unresolved = p.hostsOf(g, s.results)
-	areAllNamesKnown := len(s.hosts) == len(g.hosts)
+	areAllNamesKnown := len(s.hosts) == len(g.hosts) // each name has addresses, or is known to be deleted
 	s.isDecided = g.isDecided() && areAllNamesKnown
 
 	s.verdict = new(judgement.Verdict)
@@ -117,6 +121,8 @@ func (p *Prober) coverageOf(g *group, results []resultRef) pathhealth.Coverage {
 }
 
 // hostsOf returns the addresses to publish for a group's host names, and the names that have failed to resolve.
+// A name that DNS has denied for minutes counts as deleted, and is in hosts without addresses. A name that still awaits
+// its first lookup is normally in neither result.
 func (p *Prober) hostsOf(g *group, results []resultRef) (hosts discovery.GatewayHosts, unresolved []string) {
 	if len(g.hosts) == 0 {
 		return nil, nil
@@ -158,7 +164,7 @@ func (s *groupSnapshot) reuseUnchanged(before *groupSnapshot) {
 }
 
 // isInFirstRound reports whether any target or host name of a new group still lacks its first result.
-// next is the snapshot that is being built.
+// Unlike for isDecided, a failed lookup or a local error counts as a result. next is the snapshot that is being built.
 func (g *group) isInFirstRound(next *groupSnapshot) bool {
 	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
 		return false // targets that are added later do not restart the first round

@@ -38,8 +38,8 @@ const (
 // The probe has already recorded that result. If Health.Timeout is longer, the check uses that instead.
 func (p *targetProbe) nextTunnelTimeout(r result, took time.Duration, h Health) time.Duration {
 	if p.deservesLastChance(r, h) {
-		// The time that is allowed for detecting a failure includes one period before the first failed check.
-		// A tunnel that has failed from the start has not used that period, so this check may.
+		// A working tunnel may die just after a check, so the deadline for marking it as down allows one period until the
+		// next. A new tunnel has not needed that time, so its last check can take one period longer.
 		return min(h.Timeout+h.longestPeriod(), maxLastChanceTimeout)
 	}
 

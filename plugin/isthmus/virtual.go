@@ -55,6 +55,8 @@ func (q *query) narrowToCluster(e *discovery.Entry, d *answer.Decision, cluster 
 
 	// The client has no alternative, so Only keeps the cluster's addresses even if they are down.
 	d, cluster = q.decider.Only(d, cluster)
-	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled() // the service's virtual IP has only this cluster
+
+	// If the only exporter is behind the tunnel, the service's virtual IP forwards nowhere else, and counts as its own.
+	q.hasOwnVirtualIP = len(e.Candidates) == 1 && d.Tunnelled()
 	return d, cluster
 }

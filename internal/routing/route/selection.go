@@ -60,7 +60,7 @@ func dropReplaced(hops []Hop) []Hop {
 }
 
 // keepSamePorts keeps hops that all listen on the same ports, because a client resolves port and address in separate
-// queries. It prefers the service's own ports.
+// queries. It prefers the service's own ports: for port 80, a load balancer on 80 wins over a node port 30080.
 func keepSamePorts(hops []Hop, service *discovery.Service) []Hop {
 	chosen := hops[0].Gateway
 	for _, h := range hops {
@@ -72,6 +72,7 @@ func keepSamePorts(hops []Hop, service *discovery.Service) []Hop {
 	}
 
 	return slices.DeleteFunc(hops, func(h Hop) bool {
+		// Gateways with the same Port map all ports alike, so only the others are compared port by port.
 		differs := func(p discovery.Port) bool { return h.Gateway.PortFor(&p) != chosen.PortFor(&p) }
 		return h.Gateway.Port != chosen.Port && slices.ContainsFunc(service.Ports, differs)
 	})
