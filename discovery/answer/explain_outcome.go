@@ -32,7 +32,8 @@ func (ex *explainer) outcomeOf(cluster int) outcome {
 		}
 	}
 
-	// The plan that clients follow may cover only the clusters that have their IP family.
+	// The plan that clients follow may cover only the clusters that have their IP family. d.All ignores
+	// families, so it shows whether a cluster is out only for that reason.
 	d := ex.decision
 	o := outcome{Verdict: d.effectivePlan().Verdicts[cluster]}
 	if o.Tier == locality.TierOut {
@@ -64,7 +65,8 @@ func (ex *explainer) lacksVirtualIP(cluster int) bool {
 		return false
 	}
 
-	// While DNS sends the clients to clusters that need no tunnel, it passes over a standby too.
+	// The missing virtual IP matters if the cluster is selected. For a standby, it matters only while DNS replaces the
+	// selected clusters with others that need no tunnel: the standby cannot be one of those.
 	verdict := d.All.Verdicts[cluster]
 	isBypassed := d.bypassesTunnel() && verdict.Tier != locality.TierOut
 	return verdict.In || isBypassed
@@ -84,18 +86,20 @@ func (o *outcome) setReason(label, text string) {
 
 // ruleOf returns the text of a verdict's rule. It rewords the cases that package locality does not know about.
 func ruleOf(v locality.Verdict, c *locality.Candidate) string {
+	// A cluster can count as down without a failed check of this service's gateway, for example because similar gateways
+	// of that cluster have failed (ByPath). The text then names that evidence.
 	isPathDown := c.IsDown() && c.Health.Evidence == pathhealth.ByPath
-	isInferred := c.Health.IsDown || isPathDown // from other evidence than the gateway's own check
+	isFailureInferred := (c.Health.IsDown || isPathDown) && v.Reason.FailsChecks()
 	isAboutChecks := v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked
 
 	switch {
-	case c.Drained: // by Question.Without
+	case c.Drained: // not an operator's drain: the user asks what happens without this cluster (Question.Without)
 		return serving.Lost.String()
-	case c.Holds && c.Ready == 0 && v.In: // during a failover delay
+	case c.Holds && c.Ready == 0 && v.In: // a failover delay keeps it selected without a ready endpoint
 		return serving.Awaited.String()
-	case isInferred && v.Reason.FailsChecks() && v.In:
+	case isFailureInferred && v.In:
 		return c.Health.Evidence.Failure() + ", but no alternative"
-	case isInferred && v.Reason.FailsChecks():
+	case isFailureInferred:
 		return c.Health.Evidence.Failure()
 	case seemsLost(*c) && c.Health.KeepsTier && v.In:
 		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"

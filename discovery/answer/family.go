@@ -75,6 +75,7 @@ func (d *Decision) chooseSecondaryPlan() *locality.Plan {
 		// family after all, that may be its only path to a healthy cluster.
 		return independent
 	case d.failsOver(secondary):
+		// A selected cluster has the secondary family, but fails its checks there. Healthy clusters replace it.
 		return independent
 	case d.unreachableShare(secondary) > 0:
 		// A selected cluster lacks the secondary family, and would lose its clients to those that have it.
@@ -107,6 +108,7 @@ func (d *Decision) failsOver(f family) bool {
 		return false
 	}
 
+	// Compare the family's plan with d.All. A cluster that is selected there, but out here, has to be replaced.
 	for i, v := range plan.Verdicts {
 		needsReplacement := d.All.Verdicts[i].In && v.Tier == locality.TierOut
 		if needsReplacement && !d.Routes[i].failsIn(f) {

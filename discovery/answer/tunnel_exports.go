@@ -21,8 +21,9 @@ type cachedExports struct {
 	exports  *serving.Exports
 }
 
-// Exports returns the exports of a target, with the decision that DNS answers follow. It returns nil if there are
-// none, or the clients' location is not known yet. The result is cached like that decision.
+// Exports returns the exports of a target, which is the service, or the part of it, that a client connects to. They
+// include the decision that DNS answers follow, and are cached like it. Exports returns nil if there are none, or the
+// clients' location is not known yet.
 func (d *Decider) Exports(t serving.Target) *serving.Exports {
 	e := d.entryOf(t)
 	if e == nil {
@@ -42,7 +43,8 @@ func (d *Decider) Exports(t serving.Target) *serving.Exports {
 }
 
 // entryOf returns what a target names, or nil: one endpoint of a headless service (a member), one cluster's export, an
-// Istio subset, or the whole service. The entries of the first two have the keys of their own virtual IPs.
+// Istio subset, or the whole service. The first two can have virtual IPs of their own, with keys such as
+// db-0.east.db.shop and east.db.shop. Behind returns the exports to which such a virtual IP routes.
 func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
 	switch {
 	case t.Member != "":
@@ -62,18 +64,22 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *
 	routes, candidates := s.buildRoutes(e, s.paths.Resolve(nil, e))
 	decision := s.decide(&viewer, e, routes, candidates)
 
+	// On Kubernetes, a virtual IP can bypass the tunnel while the local Pods have all traffic. Elsewhere it cannot: it is
+	// a loopback address, on which only the tunnel listens.
+	isOnLoopback := slices.ContainsFunc(s.gateways.VirtualIPs(e.Key), netip.Addr.IsLoopback)
+
 	exports := &serving.Exports{
 		Viewer:           viewer,
 		Policy:           s.policyOf(&viewer, e),
 		Plan:             decision.All,
 		Affine:           decision.All.Affine(),
-		Resolves:         decision.HasVirtualIP(),
+		Resolves:         decision.HasVirtualIP(), // DNS points to the tunnel
 		IncludesLocal:    s.virtualIPIncludesLocal(e),
 		MayHaveOneWriter: route.MayHaveOneWriter(e),
-		// Without Kubernetes, virtual IPs are on loopback, and nothing but the tunnel listens there.
-		BypassesTunnel: !slices.ContainsFunc(s.gateways.VirtualIPs(e.Key), netip.Addr.IsLoopback),
+		BypassesTunnel:   !isOnLoopback,
 	}
 
+	// Besides the gateways' health, s.gateways has the ports on which the local tunnel listens.
 	if s.gateways != nil {
 		for _, p := range s.gateways.Ports[e.Key] {
 			exports.Listening = append(exports.Listening, serving.Port{Number: p.Port, Protocol: p.Protocol})

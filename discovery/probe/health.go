@@ -109,8 +109,8 @@ func (h Health) longestPeriod() time.Duration {
 	return deadline - h.Timeout - recheckGap*time.Duration(h.Unhealthy-1)
 }
 
-// lateDetectionTime returns how long it takes to detect a dead target whose checks are a round apart. It returns 0 if
-// that meets the detection deadline.
+// lateDetectionTime returns how long it takes to detect a dead target while targets take turns. round is the time
+// until each has had its check. The result is 0 if that meets the detection deadline.
 func (h Health) lateDetectionTime(round time.Duration) time.Duration {
 	late := round - h.longestPeriod()
 	if late <= 0 {

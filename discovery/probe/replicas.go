@@ -100,7 +100,8 @@ func (p *Prober) Trust(passed []uint64) {
 			continue
 		}
 
-		// If two replicas have checked at the same time, the jitter decides which of them checks next.
+		// If two replicas have checked at the same time, the jitter decides which of them checks next. It leaves
+		// a wait of 0.4 to 1.2 s past the interval, enough for the next shared result to arrive.
 		jitter := rand.N(shareWait - 2*ShareEvery)
 		probe.postponedUntil = laterOf(probe.postponedUntil, time.Now().Add(p.health.Interval+shareWait-jitter))
 		probe.turn.Reschedule(probe.dueAfterPass(p.health))
@@ -121,8 +122,10 @@ func (p *Prober) buildIndexLocked() {
 	}
 }
 
-// dueAfterPass returns when a target that is up needs its next check.
+// dueAfterPass returns when a target that is up needs its next check: a period after this replica's last one, or
+// later if Trust has postponed it, but after maxSkippedPeriods at the latest.
 func (p *targetProbe) dueAfterPass(h Health) time.Time {
-	postponed := min(p.postponedUntil.Sub(p.observed.CheckedAt), maxSkippedPeriods*h.Interval)
-	return p.observed.CheckedAt.Add(max(h.period(), postponed))
+	lastCheck := p.observed.CheckedAt
+	postponedGap := min(p.postponedUntil.Sub(lastCheck), maxSkippedPeriods*h.Interval)
+	return lastCheck.Add(max(h.period(), postponedGap))
 }

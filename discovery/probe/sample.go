@@ -17,8 +17,8 @@ import (
 const (
 	// fewEndpoints is how many endpoints of each IP family are always checked.
 	fewEndpoints = 3
-	// maxEndpoints is their number with the spares. If a third of a cluster is left, 16 random endpoints miss it once in
-	// 650 times, and they come from all zones.
+	// maxEndpoints is their number with the spares. If two thirds of a cluster's endpoints are dead, the chance
+	// that 16 random ones are all dead is 1 in 650. The sample is also spread over the zones.
 	maxEndpoints = 16
 	// maxGossipAddresses is more than the watchers of a cluster usually have.
 	maxGossipAddresses = 4
@@ -37,7 +37,7 @@ type endpoint struct {
 }
 
 // appendEndpoints adds the ready endpoints of a service. Those without a TCP port refuse the check, which is a reply too.
-func appendEndpoints(all []endpoint, s *discovery.Service, fit func(netip.Addr) bool) []endpoint {
+func appendEndpoints(all []endpoint, s *discovery.Service, isUsable func(netip.Addr) bool) []endpoint {
 	if len(s.Ports) == 0 {
 		return all
 	}
@@ -45,7 +45,7 @@ func appendEndpoints(all []endpoint, s *discovery.Service, fit func(netip.Addr) 
 	firstTCP := slices.IndexFunc(s.Ports, func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.Metrics() })
 	port := s.Ports[max(firstTCP, 0)] // or else the first port
 	for _, e := range s.Endpoints {
-		if e.Ready && fit(e.Addr) {
+		if e.Ready && isUsable(e.Addr) {
 			all = append(all, endpoint{
 				at:        netip.AddrPortFrom(e.Addr.Unmap(), port.Port),
 				namespace: s.Namespace,

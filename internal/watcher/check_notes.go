@@ -19,7 +19,7 @@ import (
 // warnOfIdleRules prints the settings of `routing` that will have no effect, as far as the files show that.
 // record is that of the local cluster.
 func warnOfIdleRules(out io.Writer, c *config.Config, record *discovery.Cluster) {
-	site := offlineRouting{c}.Site()
+	site := offlineRouting{c}.Site() // the facts about this cluster against which the rules are checked
 
 	// A locality that comes from node labels is unknown here.
 	mayUseNodeLabels := c.Source.Kubernetes != nil && record.Locality == discovery.Locality{}
@@ -84,8 +84,10 @@ func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, servi
 // listHosts says which public host names a directory publishes, and whether each can have its own health checks.
 // zones is nil without a watcher.yaml.
 func listHosts(out io.Writer, dir string, zones *publish.Config, hosts []*discovery.Host) error {
+	// IsStatic needs the zones' parsed records, and Decode parses them. So encode and decode the settings, as on their
+	// way to a name server.
 	given := publish.Settings{Config: *cmp.Or(zones, &publish.Config{})}
-	settings, err := publish.Decode(given.Encode()) // as a name server gets them
+	settings, err := publish.Decode(given.Encode())
 	if err != nil {
 		return err
 	}

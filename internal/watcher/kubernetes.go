@@ -21,6 +21,8 @@ func (w *Watcher) newKubernetes(c kube.Config) (source, error) {
 		return nil, err
 	}
 
+	// virtual and the source need each other: the source writes the objects that virtual's makers return, and virtual
+	// reads the existing ones from the source. So virtual.source is set below.
 	virtual := &virtualServices{ips: w.virtual, namespace: namespace, pods: w.pods, imports: &w.imports}
 	c.Client = clients.Kubernetes
 	c.Dynamic = clients.Dynamic

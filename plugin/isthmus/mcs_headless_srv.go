@@ -79,9 +79,10 @@ func (q *query) memberTarget(d *answer.Decision, cluster int, host string, addrs
 		return srvTarget{}, false
 	}
 
-	// Narrow the route to the cluster to this one member.
+	// So far, route is for the whole cluster. Replace it with one that reaches only this member.
 	switch {
 	case route.Reach == locality.ByTunnel:
+		// Clients connect to the member's own virtual IP, as they would to a local Service.
 		route = new(answer.NewRoute(locality.ByService, q.memberVirtualIPs(host, c.Cluster, d.Entry.Key)))
 	case isDirect(route):
 		route = new(answer.NewRoute(route.Reach, addrs))

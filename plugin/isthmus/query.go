@@ -156,7 +156,7 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	isClusterNamed := cluster != anyCluster
 	random := q.random() // draws both the cluster and its first address
 
-	plan := d.All
+	plan := d.All // ignores IP families
 	if !isClusterNamed {
 		plan = d.Plan(v6)
 		cluster = q.pickCluster(plan, random)
@@ -171,6 +171,7 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	q.chosenCluster = cluster
 	q.usesStaleCluster = verdict.Stale
 
+	// A virtual IP may replace the cluster's own addresses, unless it could route to a cluster that the name excludes.
 	route := &d.Routes[cluster]
 	acceptsVirtualIP := q.acceptsVirtualIP(isClusterNamed)
 	if acceptsVirtualIP {
@@ -200,7 +201,7 @@ func (q *query) serveOtherName(table *discovery.Table, n name) (*dns.Msg, result
 		}
 	}
 
-	// An alias is a further host name that a service declares.
+	// An alias is a further host name that a service declares. It may follow a prefix such as _http._tcp or _why.
 	withoutDot := q.name[:len(q.name)-1]
 	prefix, alias := parseAlias(withoutDot)
 	if entry := table.Alias(alias); entry != nil && q.zone.allowsAlias(alias) {

@@ -40,6 +40,8 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 	}
 
 	assignWeights(targets)
+
+	// With client affinity, the weights send the client to the cluster that it sticks to.
 	if cluster == anyCluster {
 		q.affinity.enableIfPlanned(plan, q.clientAddr)
 		if q.affinity.appliesTo(plan) && !plan.Empty() {
@@ -81,8 +83,9 @@ func (q *query) appendTargets(targets []srvTarget, source *targetSource, cluster
 			continue
 		}
 
+		// Behind the tunnel, a target's address is that cluster's own virtual IP. If the route is still ByTunnel, it has none.
 		target := srvTarget{preference: preferenceOf(verdict, nearest), name: source.names[i], route: source.routes.to(i)}
-		lacksAddress := target.route.Reach == locality.ByTunnel // the cluster has no virtual IP of its own
+		lacksAddress := target.route.Reach == locality.ByTunnel
 		if len(target.name) > maxNameLength || lacksAddress {
 			continue
 		}
