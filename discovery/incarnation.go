@@ -12,7 +12,7 @@ func (c *Cluster) Incarnation() Incarnation {
 	if c == nil {
 		return Incarnation{}
 	}
-	// A release that publishes instances omits one that equals the UID. InstanceID restores it.
+	// An empty c.Instance means "the same as the UID" if the cluster's release publishes instances, and else "unknown".
 	if c.Knows(Instanced) {
 		return Incarnation{UID: c.UID, Instance: c.InstanceID()}
 	}

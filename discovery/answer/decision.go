@@ -114,9 +114,12 @@ func (s *state) decide(
 
 	d.V4 = d.makePlanWithin(ipv4, in)
 	d.V6 = d.makePlanWithin(ipv6, in)
+
+	// These plans show whether clients need the virtual IP. If that lacks a family, the family's plan must be corrected.
 	d.chooseVirtualIP(s, in)
 	d.V4 = d.restrictToVirtualIP(ipv4, in)
 	d.V6 = d.restrictToVirtualIP(ipv6, in)
+
 	d.chooseFamilies(in)
 	d.shareIPs = d.chooseShareIPs(s, in)
 	return d
@@ -139,7 +142,8 @@ func (d *Decision) withholdsAny(cluster int) bool {
 		return true
 	default:
 		s := d.Entry.Candidates[cluster].Service
-		return d.Routes[cluster].closedPorts != nil || s.Serving() != s.Ready()
+		hasFailingEndpoints := s.Serving() != s.Ready() // published as ready, although they fail their readiness probe
+		return d.Routes[cluster].closedPorts != nil || hasFailingEndpoints
 	}
 }
 

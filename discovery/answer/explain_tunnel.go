@@ -14,7 +14,8 @@ import (
 // This file explains the path to a cluster that is reached through the tunnel, or why clients cannot take it. They
 // enter the tunnel at a virtual IP in the local cluster: see tunnel.go.
 
-// describeTunnelHops returns the addresses of the remote tunnel, or the relays on the way to it, and Explained.Via.
+// describeTunnelHops returns the addresses of the remote tunnel, or the relays on the way to it. via lists those
+// relays, separated by commas, and is "" if there are none.
 func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) {
 	if r.Reach != locality.ByTunnel {
 		return nil, ""

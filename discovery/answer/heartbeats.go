@@ -37,24 +37,30 @@ func (s *state) applyMissingHeartbeats(e *discovery.Entry, candidates []locality
 	}
 }
 
-// seemsLost reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies.
+// seemsLost reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies. Package
+// route then sets this evidence, but leaves it to applyMissingHeartbeats whether the candidate is down.
 func seemsLost(c locality.Candidate) bool { return c.Health.Evidence == pathhealth.ByHeartbeats }
 
 // hasLiveExport reports whether an undrained cluster can serve a service, and is local, replies or sends heartbeats.
 func (s *state) hasLiveExport(e *discovery.Entry) bool {
 	for i, path := range s.paths.Resolve(nil, e) {
 		c := s.candidateOf(e.Candidates[i], path.Reach, &path)
-		isPartlyDown := c.Reach.Remote() && c.Gateway == locality.GatewayPartly
-		canServe := c.Reach.OK() && e.Candidates[i].Service.Serving() > 0 && !c.IsDown() && !isPartlyDown
-
-		// An export with `check: none` stays in even if its cluster seems lost, but is no place to fail over to.
-		verdict := s.health[c.Cluster].verdict
-		isClusterDown := verdict != nil && verdict.Cluster == pathhealth.Down
-		isExportChecked := c.Health.Evidence > pathhealth.ByHeartbeats // all stronger evidence comes from checks
-		isAlive := !isClusterDown || isExportChecked
-		if canServe && isAlive && !c.Spare { // Spare means drained by an operator
+		isDrained := c.Spare
+		hasEndpoints := e.Candidates[i].Service.Serving() > 0
+		isMainPortDown := c.Reach.Remote() && c.Gateway == locality.GatewayPartly
+		isReachable := c.Reach.OK() && !c.IsDown() && !isMainPortDown
+		if !isDrained && hasEndpoints && isReachable && !s.isUncheckedInLostCluster(c) {
 			return true
 		}
 	}
 	return false
+}
+
+// isUncheckedInLostCluster reports whether a candidate's cluster is down as a whole, and no health check covers the
+// candidate itself. An export with `check: none` then stays in the answers, but is no place to fail over to.
+func (s *state) isUncheckedInLostCluster(c locality.Candidate) bool {
+	verdict := s.health[c.Cluster].verdict
+	isClusterDown := verdict != nil && verdict.Cluster == pathhealth.Down
+	isUnchecked := c.Health.Evidence == pathhealth.NoEvidence || c.Health.Evidence == pathhealth.ByHeartbeats
+	return isClusterDown && isUnchecked
 }

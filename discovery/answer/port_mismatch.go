@@ -15,7 +15,8 @@ import (
 func (d *Decision) portsDiffer(cluster int) bool {
 	ports := d.Entry.Candidates[cluster].Service.Ports
 	for i := range ports {
-		if port := d.Routes[cluster].Port(&ports[i]); port != 0 && port != ports[i].Port {
+		listensOn := d.Routes[cluster].Port(&ports[i]) // 0 if the port is down or not forwarded
+		if listensOn != 0 && listensOn != ports[i].Port {
 			return true
 		}
 	}
@@ -24,27 +25,35 @@ func (d *Decision) portsDiffer(cluster int) bool {
 	return missing != nil
 }
 
-// portScope says which of a service's ports clients expect to find in every cluster.
+// portScope says which of a service's ports clients expect to find in every cluster. It matters only for a service
+// outside Kubernetes with a translated port, such as port 80 for servers that listen on 8080. Clients that get the
+// servers' own addresses cannot use that port anyway.
 type portScope int
 
 const (
-	portsOfVirtualIP portScope = iota // all ports
-	portsOfGateways                   // not those that exist only because a virtual IP translates their number
+	portsOfVirtualIP portScope = iota // clients get the virtual IP, and expect all ports
+	portsOfGateways                   // clients get a cluster's addresses, and expect no translated ports
 )
 
 // missingPort returns a port that a cluster lacks, and another cluster that serves it, or nil. It ignores metrics
 // ports, and the ports of the local cluster if clients reach that without the virtual IP.
 func (d *Decision) missingPort(cluster int, scope portScope) (port *discovery.Port, servedBy string) {
 	for i, c := range d.Entry.Candidates {
-		if i == cluster || i == d.virtual.directCluster || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
+		canServe := d.Routes[i].Reach.OK() && c.Service.Ready() > 0
+		if i == cluster || i == d.virtual.directCluster || !canServe {
 			continue
 		}
 
 		translated := route.TranslatedPorts(c.Service)
 		for j := range c.Service.Ports {
 			p := &c.Service.Ports[j]
-			isExpected := !p.Metrics() && (scope == portsOfVirtualIP || translated[*p] == 0)
-			if isExpected && d.Routes[i].Port(p) != 0 && !d.servesPort(cluster, p) {
+			isOutOfScope := scope == portsOfGateways && translated[*p] != 0
+			if p.Metrics() || isOutOfScope {
+				continue
+			}
+
+			isServedByOther := d.Routes[i].Port(p) != 0
+			if isServedByOther && !d.servesPort(cluster, p) {
 				return p, c.Cluster
 			}
 		}

@@ -10,6 +10,7 @@ import (
 //
 //	NAME.NAMESPACE               a service
 //	CLUSTER.NAME.NAMESPACE       a service in one cluster, with import.perCluster
+//	-.NAME.NAMESPACE             a service in all clusters, including the local one, as for a routed Service
 //	HOST.CLUSTER.NAME.NAMESPACE  a member of a headless service
 
 // MaxMemberKey is the longest key that agents of earlier releases accept. They reject all virtual IPs if one key is

@@ -32,7 +32,7 @@ func (w *Watcher) publish(u discovery.Update) {
 func (w *Watcher) runElection(ctx context.Context) error {
 	// The tunnels use the relays that the leader publishes, so a watcher that cannot reach its relays lets another one lead.
 	if w.isPrivate() {
-		w.replica.WaitToPublish(ctx)
+		w.replica.WaitToPublish(ctx) // also waits for the relays
 	}
 	return w.source.Elect(ctx, w.lead)
 }

@@ -42,8 +42,10 @@ func (w *Watcher) site() rulecheck.Site {
 		LacksVirtualIPs: c.Import.VirtualIPs == discovery.VirtualIPsNever,
 	}
 
-	// A watcher without seeds has a complete table at once, although the remote clusters have yet to connect.
-	if w.table.Complete() && len(records) > 1 {
+	// Omit the table while clusters may be missing, or rules for them would cause warnings. Complete alone is not
+	// enough: a watcher without seeds reports it at once, although the remote clusters have yet to connect.
+	hasRemoteClusters := len(records) > 1
+	if w.table.Complete() && hasRemoteClusters {
 		s.Table = w.table
 	}
 	return s

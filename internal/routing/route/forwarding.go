@@ -15,8 +15,8 @@ import (
 //	Gateway  to a gateway, if the export does not use the tunnel
 //	None     nowhere: the tunnel cannot use this export
 //
-// reach is the Reach of the export's Path. pinned means that the client has asked for one particular cluster, or for
-// one member of a headless service.
+// reach says how clients get to the export, as in Path.Reach. pinned means that the client has asked for one particular
+// cluster, or for one member of a headless service.
 func (v *View) Forwarding(export discovery.Candidate, reach locality.Reach, pinned bool) Kind {
 	c := v.Classify(export)
 	if v.isLocal(c.cluster) {

@@ -12,7 +12,8 @@ import (
 // Sightings are the results of the local cluster's health checks of these hosts. Both are records in the cluster's
 // part, beside those of its services.
 
-// updateHostsLocked sets and removes the hosts of an update. It adds the keys that it sets to keep.
+// updateHostsLocked sets and removes the hosts of an update. It notes the key of each host that it sets
+// in the map keep.
 func (p *Publisher) updateHostsLocked(u *discovery.Update, keep map[string]bool) {
 	for _, h := range u.Hosts {
 		key := part.HostKey(h.Key())
@@ -48,7 +49,8 @@ var hostKind = &recordKind{
 	msgConfirmed:   "removal of hosts is confirmed",
 }
 
-// countHosts returns the number of hosts in a part. It assumes that this release knows all kinds of items in the part.
+// countHosts returns the number of hosts in a part: all items but the services, the cluster's record and the sightings.
+// It assumes that this release knows all kinds of items in the part.
 func countHosts(p *part.Part) int {
 	n := p.Items - p.Services()
 	for _, key := range []string{part.ClusterKey, part.SightingsKey} {

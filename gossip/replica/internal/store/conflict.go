@@ -30,7 +30,8 @@ func (s *Store) checkConflict(current *state, h *part.Head) error {
 		return nil
 	}
 	if SameCluster(stored.Head, h.Head) {
-		if stored.Version() == h.Version() && !bytes.Equal(stored.Root, h.Root) {
+		hasOtherRecords := !bytes.Equal(stored.Root, h.Root)
+		if stored.Version() == h.Version() && hasOtherRecords {
 			return fmt.Errorf("cluster %s: epoch %d seq %d: %w", h.Cluster, h.Epoch, h.Seq, ErrEquivocation)
 		}
 		return nil
@@ -69,6 +70,7 @@ func (s *Store) checkLocalName(h *part.Head) error {
 }
 
 // checkSuccessor refuses a head with another uid than the stored one, unless a retirement has freed the name.
+// A retirement is itself a head. It adds RetireStep to the epoch, and the successor continues above that.
 func (s *Store) checkSuccessor(stored, h *part.Head) error {
 	isLater := h.Epoch > stored.Epoch
 	switch {
@@ -77,8 +79,9 @@ func (s *Store) checkSuccessor(stored, h *part.Head) error {
 	case h.Epoch >= stored.Epoch+RetireStep:
 		return nil // only a retirement raises the epoch that far, so we have missed one
 	case s.retiresPredecessor(h) && isLater:
-		return nil // the local cluster has published before it learned of this retirement
-	case stored.Retired:
+		// The usual order is reversed: the local cluster is the successor, and has published before this retirement arrived.
+		return nil
+	case stored.Retired: // h is not above the retirement
 		return fmt.Errorf("cluster %s: uid %q under epoch %d: %w", h.Cluster, Truncate(h.Uid), h.Epoch, ErrRetired)
 	}
 	return fmt.Errorf("%w: %s has uid %q, the new one %q", ErrCloned, h.Cluster, Truncate(stored.Uid), Truncate(h.Uid))

@@ -13,15 +13,18 @@ import (
 // Twins are clusters whose configurations declare the same name and uid, such as a blue and a green cluster that were
 // built from one Git repository. Their heads differ in the instance: the uid that a cluster would have if it declared
 // none. The store has the part of only one twin, normally of the one that took the name first.
+//
+// Epochs show which one that is. An epoch is a time in milliseconds, plus the huge RetireStep for each retirement of
+// the name. So two epochs tell both which came first by the clock, and whether a retirement lies between them.
 
 // checkTwin refuses the head of a twin, unless it may replace the stored head, which is the other twin's.
 func checkTwin(current *state, h *part.Head) error {
 	stored, incoming := TenureOf(current.head.Head), TenureOf(h.Head)
 
 	// Only the age of the stored head shows whether its cluster is alive: both twins renew cluster.lastSeen.
-	isUnreachable := time.Since(current.receivedAt) >= locality.SilentAfter
+	isStoredUnreachable := time.Since(current.receivedAt) >= locality.SilentAfter
 	isEitherRetired := current.head.Retired || h.Retired
-	mayReplace := isUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
+	mayReplace := isStoredUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
 	if mayReplace && h.Epoch > current.head.Epoch {
 		return nil
 	}
@@ -73,7 +76,9 @@ func (t Tenure) WasHandedTo(other Tenure) bool {
 		return false
 	}
 
-	// A new cluster that has published before it learned of an old retirement also has an epoch below that retirement.
-	// It was never retired itself, which shows in that its tenure began later by the clock.
+	// The retirement need not be t's. Suppose that the other instance took the name at 10:00, after a retirement:
+	//
+	//   - If t began at 9:00, it was retired, and has handed the name over.
+	//   - If t began at 11:00, its epoch is lower only because it had not learned of that retirement yet.
 	return inClockOrder(t.Since, other.Since)
 }
