@@ -8,15 +8,16 @@ import "github.com/isthmus-dns/isthmus/discovery/locality"
 
 // actualShare returns the part of the clients that a cluster really gets, which may differ from the planned one.
 func (d *Decision) actualShare(cluster int, candidates []locality.Candidate) float64 {
-	f := d.families.primary // the IP family whose answers decide where clients go
-	answers := d.answerPlan(f)
-	avoidsClosedPorts := answers != d.planWithin(f) // nothing else makes these plans differ
-	if avoidsClosedPorts {
-		return answers.Verdicts[cluster].Share
+	// The answers in the primary IP family decide where clients go. They follow the policy's plan for that family,
+	// unless avoidClosedPorts has replaced it with one that omits the clusters with a port down.
+	policyPlan := d.planWithin(d.families.primary)
+	dnsPlan := d.answerPlan(d.families.primary)
+	if dnsPlan != policyPlan {
+		return dnsPlan.Verdicts[cluster].Share
 	}
 
 	// DNS and the tunnel follow the plan, but kube-proxy does not.
-	plan := d.effectivePlan()
+	plan := d.effectivePlan() // like policyPlan, but for the clients of both families
 	kubeProxyPicksCluster := d.virtualIPFor(cluster) != nil && plan.Verdicts[cluster].In && !d.forwardsToTunnel()
 	if kubeProxyPicksCluster {
 		return d.shareFromKubeProxy(cluster, plan, candidates)
@@ -30,10 +31,7 @@ func (d *Decision) actualShare(cluster int, candidates []locality.Candidate) flo
 // answers have that IP, and the cluster has 1 of its 4 addresses, the cluster gets 20%. If weights are set, a cluster may
 // also have a virtual IP of its own, its share IP. The answers with that IP count in full.
 func (d *Decision) shareFromKubeProxy(cluster int, plan *locality.Plan, candidates []locality.Candidate) float64 {
-	f := d.reportedFamily()
-	if d.families.clients.HaveBoth() && d.virtual.route.hasAddress(ipv6) && !d.answerPlan(ipv6).Empty() {
-		f = ipv6 // dual-stack clients prefer it
-	}
+	f := d.familyOfVirtualTraffic()
 	countAddresses := func(i int) float64 {
 		if d.Routes[i].Reach == locality.ByService { // the local Service counts with its Pods, not its ClusterIP
 			return float64(candidates[i].Ready)
@@ -43,6 +41,7 @@ func (d *Decision) shareFromKubeProxy(cluster int, plan *locality.Plan, candidat
 
 	var allAddresses, answersWithVirtualIP float64
 	for i := range d.Routes {
+		// directCluster is the local cluster, if clients reach it without the virtual IP.
 		isBehindVirtualIP := plan.Verdicts[i].In && i != d.virtual.directCluster
 		if !isBehindVirtualIP {
 			continue
@@ -58,4 +57,12 @@ func (d *Decision) shareFromKubeProxy(cluster int, plan *locality.Plan, candidat
 		share += plan.Verdicts[cluster].Share
 	}
 	return share
+}
+
+// familyOfVirtualTraffic returns the IP family in which most clients connect to the service's virtual IP.
+func (d *Decision) familyOfVirtualTraffic() family {
+	if d.families.clients.HaveBoth() && d.virtual.route.hasAddress(ipv6) && !d.answerPlan(ipv6).Empty() {
+		return ipv6 // dual-stack clients prefer it
+	}
+	return d.reportedFamily()
 }

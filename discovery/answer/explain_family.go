@@ -46,7 +46,10 @@ func (d *Decision) describeMissingPrimary(cluster int) string {
 // returns "" if they do not.
 func (d *Decision) describeMissingSecondary(cluster int) string {
 	f := d.families.secondary()
-	possible := d.planWithin(f) // among the clusters that have the family
+
+	// Records are withheld if some clusters have the family, but DNS returns none of them. In the plan among those
+	// clusters, one that lacks the family is TierOut.
+	possible := d.planWithin(f)
 	areRecordsWithheld := d.answerPlan(f).Empty() && !possible.Empty()
 
 	switch {

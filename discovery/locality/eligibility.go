@@ -7,6 +7,13 @@ import "math"
 //
 // A service's owner can also order its clusters with isthmus.dev/priority (Candidate.Priority), the lowest number
 // first. Only one number is active at a time, because a database and its standby must not both get clients.
+//
+// In this example, priority 2 is active, because the only cluster with priority 1 is down:
+//
+//	cluster   priority   impairment   role
+//	west      1          pathDown     roleOut
+//	east      2          unimpaired   roleEligible
+//	north     3          unimpaired   roleOutranked
 
 // impairment is a candidate's most serious problem. A higher value is worse.
 type impairment uint8

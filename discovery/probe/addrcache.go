@@ -50,7 +50,7 @@ func (c *addrCache) update(found []netip.Addr, err error, now time.Time, isAnyUp
 		c.setLatest(found)
 	}
 	if len(c.lastSeen) > maxAddrsPerName {
-		clear(c.lastSeen)
+		clear(c.lastSeen) // too many have accumulated; the renewal below adds the latest ones again
 	}
 
 	// Only NXDOMAIN and NODATA let the latest addresses expire. They outlast an outage of the name server.
@@ -65,7 +65,8 @@ func (c *addrCache) update(found []netip.Addr, err error, now time.Time, isAnyUp
 	lifetime := addrLifetime
 	isCompleteAnswer := len(found) > 0 && len(found) < cloudAnswerSize
 	hasOlderAddrs := len(c.lastSeen) > len(c.latest)
-	if isCompleteAnswer && hasOlderAddrs && isAnyUp(c.latest) {
+	hasMoved := isCompleteAnswer && hasOlderAddrs && isAnyUp(c.latest)
+	if hasMoved {
 		lifetime = movedAddrLifetime
 	}
 	maps.DeleteFunc(c.lastSeen, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) >= lifetime })

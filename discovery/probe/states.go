@@ -11,12 +11,11 @@ import (
 // This file condenses a group's results for the agents. For example, a node with 100 ports, of which one refuses
 // connections, takes two entries: the address is up, and that port is down. Prober.snapshotOf calls setStates.
 
-// States returns the snapshot as agents get it: the state of each address, those of the ports that differ from it, and the verdicts.
+// States returns the snapshot as agents get it: the state of each address, those of the ports that differ from it,
+// and a verdict on the health of each cluster.
+//
 // An address is up if any of its ports is, and down if nothing answers on those that were checked. A port that refuses
 // connections says nothing about others: a node does so for a service without Pods.
-//
-// A tunnel's address to which this machine never had a route is sent as down, because the local tunnel has the same IP
-// families as the watcher. That of another gateway stays unchecked: its clients may have other families.
 func (s *Snapshot) States() *discovery.GatewayStates {
 	all := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{})
 	all.Verdicts = make(map[string]*pathhealth.Verdict, len(s.groups))
@@ -88,6 +87,10 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	// A port needs a state of its own only if it is down and its address is not.
 	for _, probe := range gateways {
 		state := s.stateOf(probe)
+
+		// A target is unusable if the watcher never had a route to it, as in an IP family that it lacks. A remote tunnel
+		// then counts as down, because the local tunnel has the same families as the watcher. Any other gateway stays
+		// unchecked: its clients may have other families.
 		isUnusableTunnel := probe.target.Tunnel && state.isUnusable()
 		isPortDown := state.Status == Down || isUnusableTunnel
 		isAddressDown := addresses[probe.observed.Addr].state() == gatewayDown

@@ -15,6 +15,7 @@ const (
 )
 
 // The pause between two snapshots of a group grows with its size, so that the cost of each result stays the same.
+// For example, 200 probes give 0.2 s for urgent changes, and 2 s for routine ones, which can wait.
 const (
 	urgentPausePerProbe = time.Millisecond
 	maxUrgentPause      = time.Second
@@ -47,6 +48,7 @@ func (g *group) routinePause(period time.Duration) time.Duration {
 	}
 
 	// The rate limits give this group few results for its size, so wait until half of it has been checked.
+	// If it wants 500 checks in a period and its quota is 100, checking all takes 5 periods.
 	timeToCheckAll := period * time.Duration(g.checksWanted()) / time.Duration(max(g.checkQuota, 1))
 	return max(timeToCheckAll/2, maxRoutinePause)
 }
@@ -65,7 +67,8 @@ func (g *group) urgencyOf(before, after *targetProbe) urgency {
 	}
 
 	// If a group is too large to check in a period, clients use its unchecked addresses too. So a first check that
-	// passes changes no answer. It is only urgent if Prober.Decided is waiting for it.
+	// passes changes no answer. It is only urgent for the probes of the group's first period, because Prober.Decided
+	// waits for their results.
 	hasPassedFirstCheck := before.state == uncheckedState && after.isPassing
 	if hasPassedFirstCheck && g.exceedsCheckQuota() && !after.isInFirstPeriod {
 		return canWait

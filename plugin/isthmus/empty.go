@@ -25,6 +25,7 @@ func (q *query) emptyResult(d *answer.Decision, cluster int) result {
 		return q.fail(resultServFail, causeIncomplete)
 	}
 
+	// A cluster behind the tunnel has an address only if a virtual IP forwards to that cluster alone.
 	isBehindTunnel := cluster != anyCluster && d.Routes[cluster].Reach == locality.ByTunnel
 	if isBehindTunnel && !q.hasOwnVirtualIP {
 		return q.fail(resultNoData, causeNoOwnAddress)
@@ -35,16 +36,16 @@ func (q *query) emptyResult(d *answer.Decision, cluster int) result {
 // emptyRouteResult returns the result of an A or AAAA query whose cluster is usable, but has no address of that type.
 // acceptsVirtualIP is false if the name asks for particular clusters, whereas the virtual IP may forward to any.
 func (q *query) emptyRouteResult(d *answer.Decision, cluster int, acceptsVirtualIP bool) result {
-	res := q.emptyResult(d, cluster)
+	res := q.emptyResult(d, cluster) // the rest of this function only refines the cause
 
 	// Usually the addresses are just in the other IP family, as in an AAAA query for an IPv4 cluster.
 	otherFamily := ipv6
 	if q.qtype == dns.TypeAAAA {
 		otherFamily = ipv4
 	}
-	route := &d.Routes[cluster]
+	route := &d.Routes[cluster] // the cluster's own addresses
 	if acceptsVirtualIP {
-		route = q.routeTo(d, cluster, otherFamily)
+		route = q.routeTo(d, cluster, otherFamily) // the virtual IP instead, if this client would get it
 	}
 	if len(route.V4)+len(route.V6) > 0 {
 		return res

@@ -68,10 +68,10 @@ func (q *query) serveMCS(table *discovery.Table, relative string) (*dns.Msg, res
 // serveMCSName answers a name that belongs to an existing service.
 func (q *query) serveMCSName(d *answer.Decision, n name, headless bool) (*dns.Msg, result) {
 	switch {
+	case n.cluster != "" && headless:
+		return q.serveMCSCluster(d, n)
 	case n.cluster != "":
-		if headless {
-			return q.serveMCSCluster(d, n)
-		}
+		return nil, resultNXDomain // a ClusterIP service has no name in one cluster (section 2.3.4)
 	case n.kind == nameService, n.kind == nameServer: // below svc, ns.dns is an ordinary service
 		return q.serveMCSService(d, n, headless)
 	case n.kind == namePort && n.proto != protoHTTPS && hasPort(d, anyCluster, n):

@@ -16,6 +16,9 @@ import (
 //	west      selected, 20 %   0          13107
 //	east      selected, 80 %   0          52428
 //	north     on standby       3          5
+//
+// The selected clusters divide 65535 by their shares. North's priority is the rank of its tier, and its weight is its
+// capacity, here 5 ready endpoints.
 
 // preference says how strongly clients should prefer one target of an answer to the others.
 type preference struct {
@@ -34,8 +37,11 @@ func preferenceOf(v, nearest *locality.Verdict) preference {
 		return preference{priority: v.Priority, traffic: capacityOf(v)}
 	}
 
-	// A standby can have the same priority as the selected clusters: if its gateway is down on port 443 only, it still
-	// serves port 5432 with them. To be comparable, their traffic is expressed as a capacity too.
+	// Scale the shares to the unit that standbys use. If nearest has a share of 20 % and a capacity of 3, its traffic
+	// is 3, and that of a cluster with 80 % is 12.
+	//
+	// The units must match because a standby can have the same priority as the selected clusters: if its gateway is
+	// down on port 443 only, it still serves port 5432 with them.
 	relativeToNearest := v.Share / nearest.Share
 	return preference{priority: nearest.Priority, traffic: relativeToNearest * capacityOf(nearest)}
 }
@@ -84,7 +90,7 @@ func assignWeights(targets []srvTarget) {
 		trafficSum := trafficByPriority[t.priority]
 		weightSum := float64(firstWeightSum)
 		if t.priority != firstPriority {
-			weightSum = min(trafficSum, maxLaterWeightSum)
+			weightSum = min(trafficSum, maxLaterWeightSum) // below the limit, each weight equals the traffic
 		}
 		t.weight = roundWeight(weightSum * t.traffic / trafficSum)
 	}

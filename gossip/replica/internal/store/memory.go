@@ -12,6 +12,9 @@ import (
 //
 //  1. Before the table is updated, selectAndReserve reserves the worst case, say 10 MB.
 //  2. Afterwards, returnSavings finds that, say, 4 MB are not needed. The cluster then counts as using 6 MB.
+//
+// A part has two sizes. Bytes is that of its encoded records, which the store keeps. Memory is the worst case, which
+// includes their decoded form in the table.
 
 // totalMemory counts the memory of all clusters.
 type totalMemory struct {
@@ -50,7 +53,8 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ma
 	// The new version replaces the previous one, so it may reuse that reservation: in the example, all 10 MB rather than
 	// the 6 MB in use. Otherwise an unchanged part might no longer fit once other clusters have taken the saved 4 MB.
 	free := s.Limits.Memory - int(s.memory.used.Load())
-	quota := s.memoryQuota(free + s.stateOf(cluster).memory.reserved)
+	reusable := s.stateOf(cluster).memory.reserved
+	quota := s.memoryQuota(free + reusable)
 
 	chosen = s.Import().Select(cluster, p, quota)
 	return chosen, max(chosen.Memory, p.Bytes) // the store keeps the whole part, even if few records are chosen
