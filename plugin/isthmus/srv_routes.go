@@ -44,11 +44,20 @@ func (q *query) routesWithVirtualIPs(d *answer.Decision) (routes []*answer.Route
 			if clusterEntry == nil {
 				return nil, false
 			}
-			route = q.routeTo(q.decider.Decide(clusterEntry), onlyCluster, ipv4)
+			route = q.routeToOwnVirtualIP(q.decider.Decide(clusterEntry))
 		}
 		routes = append(routes, route)
 	}
 	return routes, true
+}
+
+// routeToOwnVirtualIP returns the route to the only cluster of d. A virtual IP's route has its addresses of both IP
+// families, so any family that it has will find it.
+func (q *query) routeToOwnVirtualIP(d *answer.Decision) *answer.Route {
+	if route := q.routeTo(d, onlyCluster, ipv4); isVirtualIP(route, d, onlyCluster) {
+		return route
+	}
+	return q.routeTo(d, onlyCluster, ipv6)
 }
 
 // targetRoutes has a route for each cluster of a service. It has two lists so that the usual case needs no copy.

@@ -147,3 +147,14 @@ func TestPerClusterNames(t *testing.T) {
 	w.lead(map[discovery.Key]string{"web.shop": "10.96.0.7", "east.web.shop": "10.96.0.20"})
 	s.requireAnswers(map[string]string{"north.web.shop.global A": "NODATA", "web.shop.global SRV": "0 100 80 web.shop.global."}, "north has none")
 }
+
+func TestClusterTargetsWithOnlyIPv6(t *testing.T) {
+	w := behindTunnel(t)
+	w.lead(map[discovery.Key]string{"web.shop": "fd00:96::7", "east.web.shop": "fd00:96::20", "north.web.shop": "fd00:96::21"})
+	s := w.serve()
+	require.Equal(t, "fd00:96::20", s.answer("east.web.shop.global AAAA"))
+
+	got := s.answer("web.shop.global SRV")
+	require.Contains(t, got, " 80 east.web.shop.global.")
+	require.Contains(t, got, " 80 north.web.shop.global.")
+}
