@@ -19,9 +19,10 @@ const (
 	maxSuggestionCandidates = 10_000
 )
 
-// unknownNameError returns the error for a name as the user wrote it. plain and labels are its forms in resolveName.
+// unknownNameError returns the error for a name as the user wrote it. plain is that name without a prefix such as
+// _http._tcp. labels are the labels of plain: at least two, and perhaps a zone.
 func (d *Decider) unknownNameError(name, plain string, labels []string) error {
-	if labels[1] == "gateway" && d.isCluster(labels[0]) {
+	if labels[1] == "gateway" && d.isCluster(labels[0]) { // CLUSTER.gateway.ZONE
 		return unknownServiceErrorf("%.255q is the name of %s's gateways, not a service: run `isthmus gateways`", name, labels[0])
 	}
 
@@ -29,13 +30,15 @@ func (d *Decider) unknownNameError(name, plain string, labels []string) error {
 	if len(plain) <= maxName {
 		for n := 1; n <= min(maxPrefixLabels, len(labels)-2); n++ {
 			prefix, rest := labels[:n], labels[n:]
-			if e := d.source.Table.Lookup(discovery.MakeKey(rest[1], rest[0])); e != nil {
+			service, namespace := rest[0], rest[1]
+			if e := d.source.Table.Lookup(discovery.MakeKey(namespace, service)); e != nil {
 				return unknownServiceErrorf("%.255q: %s", name, invalidPrefixText(e, prefix, rest))
 			}
 		}
 	}
 
-	if near := d.suggestService(labels[1], labels[0]); near != "" {
+	service, namespace := labels[0], labels[1]
+	if near := d.suggestService(namespace, service); near != "" {
 		return fmt.Errorf("service %.255q: %w, did you mean %q?", name, ErrUnknownService, near)
 	}
 	return fmt.Errorf("service %.255q: %w; annotate the Service with isthmus.dev/export=true in its cluster, "+
@@ -92,16 +95,17 @@ func invalidPrefixText(e *discovery.Entry, prefix, rest []string) string {
 
 // suggestMembers returns the full names of the members with a host name. rest is the name after the host.
 func suggestMembers(e *discovery.Entry, host string, rest []string) (members []string) {
-	service := strings.TrimSuffix(strings.Join(rest, "."), ".svc.cluster.local") // not a zone of Isthmus
-	isMCS := strings.HasPrefix(service, string(e.Key)+".svc.")
+	// Isthmus does not serve cluster.local, so the suggestion leaves it out.
+	domain := strings.TrimSuffix(strings.Join(rest, "."), ".svc.cluster.local")
+	isMCS := strings.HasPrefix(domain, string(e.Key)+".svc.")
 
 	for _, c := range e.Candidates {
 		s := c.Service
 		if isMCS {
-			s = withHostnames(s)
+			s = withHostnames(s) // in an MCS zone, endpoints without a host name get a generated one
 		}
 		if len(members) < maxListedClusters && MemberOf(s, host) != nil {
-			members = append(members, host+"."+c.Cluster+"."+service)
+			members = append(members, host+"."+c.Cluster+"."+domain)
 		}
 	}
 	return members

@@ -59,7 +59,7 @@ var annotations = []struct {
 	name string
 	read func(text string, out *discovery.Service, r *report)
 }{
-	{AnnotationExport, nil},
+	{AnnotationExport, nil}, // read in declared.go
 	{AnnotationGateway, nil},
 	{AnnotationClients, readClients},
 	{AnnotationProxyProtocol, readProxyProtocol},

@@ -23,7 +23,8 @@ type Peer struct {
 	Addr    string // host:port of its TLS port
 }
 
-// Network is the gossip layer. Its methods must not block, and may be called before the gossip layer runs.
+// Network is the gossip layer, which in a watcher is a gossip.Pool. Its methods must not block, and may be called before
+// the gossip layer runs.
 type Network interface {
 	// Send sends a message to one member, best effort.
 	Send(member string, msg []byte) error

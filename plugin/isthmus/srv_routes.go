@@ -12,12 +12,13 @@ import (
 // routesForTargets returns the route of each cluster's target, in a query for the given cluster or for anyCluster.
 // If canTargetClusters is false, the records must have the service itself as their target.
 func (q *query) routesForTargets(d *answer.Decision, cluster int) (_ targetRoutes, canTargetClusters bool) {
-	// A query for a topology zone or region gets no targets behind the tunnel, which could forward to another zone.
+	// In d.Routes, a cluster behind the tunnel has no address, so it gets no target. A query for a topology zone or region
+	// needs that, because the tunnel could forward to another zone.
 	if !d.Tunnelled() || q.isScoped() {
 		return targetRoutes{defaults: d.Routes}, true
 	}
 
-	// The query names a cluster, and d describes a service that consists of only this cluster.
+	// The query names a cluster that has its own virtual IP, so the queried name is already the target.
 	if q.hasOwnVirtualIP {
 		return targetRoutes{}, false
 	}

@@ -8,6 +8,12 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
+// Besides checking single addresses, the watcher forms a verdict about each remote cluster. This file uses three parts:
+//
+//   - Cluster is down if the cluster's heartbeats have stopped, and none of its addresses replies.
+//   - Endpoints is the result of checking a sample of its Pods, on a shared network.
+//   - Gossip is the result of checking its watchers' address, on a shared network.
+
 // exportHealth returns what the watcher's verdict about a whole remote cluster means for one of its exports, which
 // clients reach over p. The result is one of these:
 //
@@ -46,10 +52,11 @@ func healthOfHops(hops []Hop, verdict *pathhealth.Verdict, s *discovery.Service)
 }
 
 // heartbeatsDecide reports whether missing heartbeats determine an export's health. They do not if a hop has failed its
-// check, which is better evidence, or if a hop stays in use without its cluster.
+// check, which is better evidence, or if a hop outlives its cluster, as a virtual machine does.
 func heartbeatsDecide(hops []Hop, s *discovery.Service) bool {
 	for i := range hops {
-		if hasFailed(hops[i].Health) || !failsWithCluster(s, hops[i].Gateway) {
+		outlivesCluster := !failsWithCluster(s, hops[i].Gateway)
+		if hasFailed(hops[i].Health) || outlivesCluster {
 			return false
 		}
 	}
@@ -59,6 +66,7 @@ func heartbeatsDecide(hops []Hop, s *discovery.Service) bool {
 // provesExportAlive reports whether a hop passes a check that would fail if the export were lost. Not every check
 // would: a cloud load balancer may still accept connections and complete TLS handshakes after its cluster is gone.
 func (h *Hop) provesExportAlive(s *discovery.Service) bool {
+	// A hop without a check of its own counts if it has other evidence, such as the checks of similar gateways.
 	isUp := h.Health == locality.GatewayUp || h.Health == assumedUp
 	if !isUp || h.Evidence == pathhealth.NoEvidence {
 		return false

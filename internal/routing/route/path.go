@@ -54,7 +54,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 		return Path{Reach: locality.NoAddress}
 	}
 
-	// Even on a shared network, the gateways come first: they are the fallback, and provide the round-trip time.
+	// On a shared network, serving endpoints replace the gateways. Their hops are kept for the round-trip time.
 	p := v.gatewayOrTunnelPath(key, c, s, tunnelOnly)
 	if c.Kind == Direct {
 		addrs := slices.DeleteFunc(s.ServingEndpoints(), func(a netip.Addr) bool { return !v.isSafeAddr(a) })
@@ -62,8 +62,10 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 			p = Path{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
 		}
 	}
+
+	// An export without any endpoint is not Direct yet. On a shared network, what it lacks is an endpoint, not a gateway.
 	if c.sharesNetwork && p.Reach == locality.NoGateway && s.Ready() == 0 {
-		p.Reach = locality.NoAddress // the export needs no gateway once an endpoint is ready
+		p.Reach = locality.NoAddress
 	}
 
 	p.Health = exportHealth(&p, v.verdictOf(export.Cluster), s)
@@ -81,7 +83,8 @@ func localPath(s *discovery.Service) Path {
 // gatewayOrTunnelPath returns the path through an export's gateways or tunnel, whichever it offers (c.Entry).
 func (v *View) gatewayOrTunnelPath(key discovery.Key, c Class, s *discovery.Service, tunnelOnly bool) Path {
 	hops, whyNone := v.serviceHops(c, s)
-	isForbidden := tunnelOnly && c.Entry == Gateway && !v.isLocal(c.cluster)
+	isRemote := !v.isLocal(c.cluster) // a local export gets here if it is an external service with only host names
+	isForbidden := tunnelOnly && c.Entry == Gateway && isRemote
 	mayHaveHops := len(hops) > 0 || whyNone == locality.Unresolved
 
 	switch {

@@ -83,7 +83,8 @@ func (s *Subscriber) handleHeartbeats(heard *wire.Digests) {
 
 // accept applies an announcement from the watcher, or schedules a pull if that is not possible. A change ends its
 // journey here: store.Accept writes the table that the CoreDNS plugin reads. Each query looks its name up in that
-// table, so queries need no notification. dirty only asks for a new snapshot on disk.
+// table, so queries need no notification. dirty only asks for a new snapshot on disk. A service behind the tunnel also
+// needs its virtual IP, which arrives separately: see setVirtualIPs.
 func (s *Subscriber) accept(a *wire.Announcement) {
 	h, result, err := s.store.Accept(a)
 	claim, _ := part.ReadHead(a.GetHead())

@@ -22,14 +22,15 @@ type record struct {
 	since     int64 // when it was first exported or published, in Unix seconds
 }
 
-// Update applies a source's update to the desired records, and does not wait for them to be published. An invalid
-// record is logged and left out, without affecting the others.
+// Update changes the desired records, and does not wait for them to be published. An invalid record is logged and left
+// out, without affecting the others. Updates come from the source, such as Kubernetes, except for the sightings: those
+// are the watcher's health checks of published hosts.
 func (p *Publisher) Update(u discovery.Update) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	// An update with only sightings, the health checks of published hosts, can precede the source's first one. It must
-	// leave the members of headless services unknown, or agents would drop theirs.
+	// Send the members of headless services to the local agents. An update with only sightings must not do that: before
+	// the source's first update, the agents would conclude that there are no members.
 	concernsMembers := u.Whole || len(u.Services)+len(u.Removed)+len(u.Members) > 0
 	if concernsMembers {
 		p.config.Members(&u)
@@ -133,8 +134,8 @@ func (p *Publisher) markAllPending() {
 	wake.Notify(p.wake)
 }
 
-// HideEndpoints replaces the list of drained services that another cluster serves. Their records hide the endpoints
-// from clusters of the first release, which would otherwise keep sending clients to them.
+// HideEndpoints sets the local services that are drained while a remote cluster can serve them. The first release of
+// Isthmus ignores a service's drain, so their records hide the endpoints from clusters that still run it.
 func (p *Publisher) HideEndpoints(services []discovery.Key) {
 	hidden := make(map[string]bool, len(services))
 	for _, key := range services {

@@ -34,7 +34,7 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	if err != nil || s.isDuplicate(unverified) {
 		return nil, Old, err
 	}
-	if s.denies(unverified) {
+	if s.denies(unverified) { // never true for a retirement, which is stored like any other head
 		return s.handleDenied(unverified, a)
 	}
 
@@ -172,11 +172,15 @@ func (s *Store) handleDenied(unverified *wire.Head, a *wire.Announcement) (*part
 	defer c.mu.Unlock()
 
 	current := c.state.Load()
-	undoesRetirement := s.checkConflict(current, h) == nil && h.NewerThan(current.head)
-	if undoesRetirement {
-		s.drop(c, h.Cluster)
+	if err := s.checkConflict(current, h); err != nil {
+		return nil, Old, err
+	}
+	if h.NewerThan(current.head) {
+		s.drop(c, h.Cluster) // forgets the retirement
 	}
 
-	// This returns any conflict. It stores the head only if the rules have meanwhile stopped denying the cluster.
-	return s.applyAnnouncement(c, current, h, a.Delta)
+	if !s.denies(h.Head) { // the rules have changed meanwhile
+		return s.applyAnnouncement(c, current, h, a.Delta)
+	}
+	return nil, Old, nil
 }

@@ -16,6 +16,9 @@ import (
 //
 //   - An outage: its requests fail. Package status recognizes an outage by the error's type, *url.Error.
 //   - A missing gossip address: the server responds, but the watchers' load balancer is still pending, for example.
+//
+// Two kinds of requests notice them. The leader election's must always succeed, so any lasting error is an outage. The
+// lookup of the gossip address also fails if there is no address, so only a missing response is an outage there.
 
 // apiProblem is one of these problems.
 type apiProblem struct {
