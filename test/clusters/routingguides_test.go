@@ -20,7 +20,7 @@ const (
 	curlOrdinary = "kubectl --context west exec curl -- curl -sS -m 5 http://echo.demo"
 )
 
-// TestRoutingGuides runs the guides that continue the tutorial's example. Each undoes its changes.
+// TestRoutingGuides runs the guides that continue the tutorial's example. Each leaves the Service as the next one needs it.
 func TestRoutingGuides(t *testing.T) {
 	istioCRDs := filepath.Join(need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools"), "crds", "istio.yaml")
 	o, run := startReader(t)
