@@ -87,14 +87,15 @@ endif
 # Many tests wait for sockets and timers, so more run at once than there are cores. Fuzz targets run their corpora.
 UNIT_FLAGS = -p 6 -parallel 8 $(if $(FULL),,-short) $(if $(value RUN),-v -run '$(value RUN)')
 
+# With PKG, the few tests that run the binary build it themselves. Go's cache of results would miss a change to it.
 test: ## run the unit tests and the checks of the repository in short form; FULL=1 as in CI; PKG=./gossip and RUN=TestName select some
 ifdef PKG
-	$(GOTEST) $(UNIT_FLAGS) $(PKG)
+	$(GOTEST) -count=1 $(UNIT_FLAGS) $(PKG)
 else
 	@echo 'Step 1 of 2: compiling Isthmus with CoreDNS and the Kubernetes client. The first time, this takes about 3 minutes on two cores.'
 	+@$(MAKE) --silent copy BIN=$(TEST_BIN)
 	@echo 'Step 2 of 2: compiling and running the $(if $(FULL),full,short) tests of $(words $(UNIT_PACKAGES)) packages, the slowest first.'
-	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
+	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) ./internal/watcher/ ./internal/tunnel/proxy/ ./internal/tunnel/requests/ $(UNIT_PACKAGES)
 endif
 
 clean: ## remove build output

@@ -12,6 +12,11 @@ import (
 
 // forClients runs a test with a standby, for each rate of local failures and each kind of traffic.
 func forClients(t *testing.T, standby site, test func(t *testing.T, gotPercent, controlPercent float64)) {
+	failureRates := []float64{0.3, 0.1}
+	if testing.Short() {
+		failureRates = failureRates[:1]
+	}
+
 	third := scope(0, 3, 0).Path
 	for name, change := range map[string]func(*model){
 		"impatient":  func(m *model) { m.timeout = 2 * time.Second },
@@ -19,7 +24,7 @@ func forClients(t *testing.T, standby site, test func(t *testing.T, gotPercent, 
 		"404s":       func(m *model) { m.missingPath = third },
 		"long polls": func(m *model) { m.pollPath = third },
 	} {
-		for _, fails := range []float64{0.1, 0.3} {
+		for _, fails := range failureRates {
 			t.Run(fmt.Sprint(name, " at ", fails), func(t *testing.T) {
 				m := newModel(site{name: local, fails: fails}, standby)
 				m.timeout = time.Minute
