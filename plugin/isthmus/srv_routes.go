@@ -12,10 +12,14 @@ import (
 // routesForTargets returns the route of each cluster's target, in a query for the given cluster or for anyCluster.
 // If canTargetClusters is false, the records must have the service itself as their target.
 func (q *query) routesForTargets(d *answer.Decision, cluster int) (_ targetRoutes, canTargetClusters bool) {
-	// In d.Routes, a cluster behind the tunnel has no address, so it gets no target. A query for a topology zone or region
-	// needs that, because the tunnel could forward to another zone.
-	if !d.Tunnelled() || q.isScoped() {
-		return targetRoutes{defaults: d.Routes}, true
+	direct := targetRoutes{defaults: d.Routes} // has no address for a cluster behind the tunnel, which then gets no record
+	if !d.Tunnelled() {
+		return direct, true
+	}
+
+	// A query for a topology zone or region must avoid the tunnel, which could forward to another zone.
+	if q.isScoped() {
+		return direct, true
 	}
 
 	// The query names a cluster that has its own virtual IP, so the queried name is already the target.
@@ -31,7 +35,7 @@ func (q *query) routesForTargets(d *answer.Decision, cluster int) (_ targetRoute
 	if cluster == anyCluster {
 		return targetRoutes{}, false
 	}
-	return targetRoutes{defaults: d.Routes}, true
+	return direct, true // the queried cluster gets a record unless it is behind the tunnel
 }
 
 // routesWithVirtualIPs returns the route to each cluster, which for a cluster behind the tunnel is its own virtual IP.
@@ -52,8 +56,8 @@ func (q *query) routesWithVirtualIPs(d *answer.Decision) (routes []*answer.Route
 	return routes, true
 }
 
-// routeToOwnVirtualIP returns the route to the only cluster of d. A virtual IP's route has its addresses of both IP
-// families, so any family that it has will find it.
+// routeToOwnVirtualIP returns the route to the only cluster of d. routeTo returns the virtual IP only for an IP family
+// that it has, so both are tried. Either result has all its addresses.
 func (q *query) routeToOwnVirtualIP(d *answer.Decision) *answer.Route {
 	if route := q.routeTo(d, onlyCluster, ipv4); isVirtualIP(route, d, onlyCluster) {
 		return route
