@@ -122,6 +122,10 @@ func (d *Decider) clusterTarget(e *discovery.Entry, cluster string) *target {
 // after NAME.NAMESPACE.
 func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []string) (*target, error) {
 	host, cluster := prefix[0], prefix[1]
+	if host == "" {
+		return nil, questionErrorf("name %.255q: empty host name: want HOST.CLUSTER.NAME.NAMESPACE", name)
+	}
+
 	t := d.clusterTarget(e, cluster)
 	t.host = host
 	t.service = e.Candidate(cluster)
@@ -138,13 +142,6 @@ func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []s
 
 	// Narrow the cluster's entry to the member.
 	t.entry.Candidates[0].Service = member
-
-	// A name with an empty first label, such as .east.web.shop, matches the endpoints that have no host name.
-	// They keep the virtual IP of their cluster.
-	clusterHasVirtualIP := t.entry.Key != e.Key
-	if host == "" && clusterHasVirtualIP {
-		return t, nil
-	}
 	t.entry.Key = HostKey(host, cluster, member)
 	return t, nil
 }

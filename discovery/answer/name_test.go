@@ -109,3 +109,21 @@ func TestExplainInvalidPrefix(t *testing.T) {
 	e := explain(t, d, answer.Question{Name: "node-1.east.redis.db.global"})
 	require.Equal(t, "node-1", e.Endpoint, "the suggested name is valid")
 }
+
+// TestExplainEmptyHost: an empty label is invalid, and does not select the endpoints that have no host name.
+func TestExplainEmptyHost(t *testing.T) {
+	s := service("web.shop")
+	s.Kind = discovery.KindHeadless
+	s.Endpoints = []discovery.Endpoint{{Addr: netip.MustParseAddr("10.7.0.1"), Ready: true}}
+	w := newWorld(t)
+	w.publish("east", "us-east/b", "192.0.2.2", s)
+	d := w.decider()
+
+	for _, name := range []string{".east.web.shop", "_why..east.web.shop.global", ".east.web.shop.svc.clusterset.local"} {
+		t.Run(name, func(t *testing.T) {
+			_, err := d.Explain(answer.Question{Name: name})
+			require.ErrorIs(t, err, answer.ErrQuestion)
+			require.ErrorContains(t, err, "empty host name")
+		})
+	}
+}
