@@ -13,22 +13,36 @@ import (
 
 // The labels of Explained.Reason for what only the tunnel decides.
 const (
-	reasonEjected  = "ejected"
-	reasonRule     = "request_rule"
-	reasonFallback = "fallback"
+	reasonEjected       = "ejected"
+	reasonRule          = "request_rule"
+	reasonFallback      = "fallback"
+	reasonFailoverDelay = string(serving.Awaited)
 )
 
 // correctOutcome changes o from what DNS decides about a cluster to what the tunnel does. The reason stays unless the
 // tunnel has one of its own.
 func (t *tunnelTraffic) correctOutcome(o *outcome, cluster string) {
 	b, hasBackend := t.backendIn(cluster)
+	isUsed := hasBackend && b.Share > 0
 	switch {
-	case b.Share > 0:
+	case isUsed:
 		t.explainUsedBackend(o, b)
 	case o.Tier == locality.TierOut:
-	// DNS has already ruled the cluster out, and says why.
-	case !hasBackend:
+		// DNS has already ruled the cluster out, and says why.
+	case hasBackend:
+		t.explainUnusedBackend(o, b)
+	default:
+		// Every exporting cluster has a backend, even if it is down, unless an HTTP rule lists the destinations.
 		o.ruleOut(reasonRule, t.describeHTTPRule()+" has no destination there")
+	}
+
+	o.In = isUsed
+	o.Share = b.Share // 0 without a backend
+}
+
+// explainUnusedBackend says why the tunnel sends no traffic to a backend whose cluster is eligible for DNS.
+func (t *tunnelTraffic) explainUnusedBackend(o *outcome, b serving.Backend) {
+	switch {
 	case b.Obstacle.Rank() == serving.RankEjected:
 		o.ruleOut(reasonEjected, "ejected: "+b.Obstacle.String())
 	case !b.Obstacle.Works():
@@ -36,9 +50,6 @@ func (t *tunnelTraffic) correctOutcome(o *outcome, cluster string) {
 	case o.In && t.hasHTTPRule(): // DNS selects the cluster, but the tunnel keeps it on standby
 		o.setReason(reasonRule, t.describeHTTPRule()+" prefers other destinations")
 	}
-
-	o.In = b.Share > 0
-	o.Share = b.Share
 }
 
 // explainUsedBackend says why the tunnel sends traffic to a backend, and makes its cluster eligible if DNS ruled it out.
@@ -47,11 +58,16 @@ func (t *tunnelTraffic) explainUsedBackend(o *outcome, b serving.Backend) {
 		o.Tier = locality.TierOther
 	}
 
+	// A failover delay (isthmus.dev/failover-delay) keeps clients with a failing cluster, so that a database, say, can
+	// restart. Either no Pod is ready there and the delay is running, or Pods are ready but the tunnel sees failures.
+	isWaitingForPods := b.Obstacle == serving.Awaited
+	isKeptDespiteFailures := b.Holds && b.Obstacle != serving.None
+
 	switch {
-	case b.Obstacle == serving.Awaited: // no endpoint is ready, but its failover delay is still running
-		o.setReason(string(serving.Awaited), b.Obstacle.String())
-	case b.Holds && b.Obstacle != serving.None:
-		o.setReason(string(serving.Awaited), "its failover delay keeps the clients: "+b.Obstacle.String())
+	case isWaitingForPods:
+		o.setReason(reasonFailoverDelay, b.Obstacle.String())
+	case isKeptDespiteFailures:
+		o.setReason(reasonFailoverDelay, "its failover delay keeps the clients: "+b.Obstacle.String())
 	case b.Obstacle.Rank() == serving.RankEjected:
 		o.setReason(reasonEjected, "ejected, but no alternative: "+b.Obstacle.String())
 	case b.Pinned: // the HTTP rule names its cluster or region

@@ -63,10 +63,11 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 		x.Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
 	}
 
-	// A cluster that is not selected can still be in the answers of one IP family, in which the selected ones have failed.
+	dnsPicksCluster := ex.tunnel == nil && !ex.decision.tunnelPicksCluster()
 	if o.In {
 		ex.decision.explainAnswers(cluster, &x)
-	} else if ex.tunnel == nil && !ex.decision.tunnelPicksCluster() { // DNS picks the cluster
+	} else if dnsPicksCluster {
+		// The cluster can still be in the answers of one IP family, in which the selected ones have failed.
 		x.Addresses = strings.Join(ex.decision.addressesOf(cluster), ",")
 	}
 

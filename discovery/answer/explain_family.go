@@ -47,13 +47,13 @@ func (d *Decision) describeMissingPrimary(cluster int) string {
 func (d *Decision) describeMissingSecondary(cluster int) string {
 	f := d.families.secondary()
 
-	// Records are withheld if some clusters have the family, but DNS returns none of them. In the plan among those
-	// clusters, one that lacks the family is TierOut.
+	// DNS withholds a family's records, although some clusters have it, if they would draw clients away from this one.
 	possible := d.planWithin(f)
-	areRecordsWithheld := d.answerPlan(f).Empty() && !possible.Empty()
+	lacksFamily := !possible.Empty() && possible.Verdicts[cluster].Tier == locality.TierOut
+	hasNoRecords := d.answerPlan(f).Empty()
 
 	switch {
-	case areRecordsWithheld && possible.Verdicts[cluster].Tier == locality.TierOut:
+	case lacksFamily && hasNoRecords:
 		return fmt.Sprintf("; no usable %s address, so no %s records", f.name(), recordType(f))
 	case d.secondaryFailsOver() && d.Routes[cluster].failsIn(f):
 		return fmt.Sprintf("; no usable %s address, so not in %s records", f.name(), recordType(f))

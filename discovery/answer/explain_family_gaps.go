@@ -52,35 +52,54 @@ func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
 	return misrouted, unresolvable
 }
 
-// mayHaveFamilyGap rules out most services without the cost of a decision: first by their records, then by their paths.
+// mayHaveFamilyGap rules out most services without the cost of a decision.
 func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) bool {
-	// A virtual IP with one family limits dual-stack clients to that family.
-	if virtual := s.gateways.VirtualIPs(e.Key); clients.HaveBoth() && len(virtual) == 1 {
-		clients = ofFamily(familyOf(virtual[0]), ipfamily.IPv4, ipfamily.IPv6)
-	}
-	hasOneFamily := clients == ipfamily.IPv4 || clients == ipfamily.IPv6
-	if !hasOneFamily && len(e.Candidates) == 1 {
-		return false // clients use whichever family the only cluster has
-	}
-
-	// IPv4 is enough for dual-stack clients: they have no gap while all clusters have it and pass their checks.
-	needed := ipv4
-	if clients == ipfamily.IPv6 {
-		needed = ipv6
-	}
-
-	// A reachable cluster has some address, so it can lack the needed family only if it has the other.
-	hasOtherFamily := func(c discovery.Candidate) bool { return s.publishesFamily(c, needed.other()) }
-	if !slices.ContainsFunc(e.Candidates, hasOtherFamily) {
+	virtualIPs := s.gateways.VirtualIPs(e.Key)
+	switch {
+	case clients == ipfamily.IPv4:
+		return s.mayLackFamily(e, ipv4)
+	case clients == ipfamily.IPv6:
+		return s.mayLackFamily(e, ipv6)
+	case clients.HaveBoth() && len(virtualIPs) == 1:
+		// The only virtual IP limits dual-stack clients to its family.
+		return s.mayLackFamily(e, familyOf(virtualIPs[0]))
+	case len(e.Candidates) == 1:
+		// For dual-stack and mixed clients, a family counts as missing only if another cluster has it.
 		return false
+	case clients == ipfamily.Mixed:
+		// Some clients have only IPv4 and others only IPv6. Once a cluster has IPv6, all need both families.
+		return s.anyExportPublishes(e, ipv6) && s.anyPathFailsOrLacks(e, ipv4, ipv6)
+	default:
+		// IPv4 is enough for dual-stack clients.
+		return s.mayLackFamily(e, ipv4)
 	}
+}
 
+// mayLackFamily reports whether some cluster of a service may have no usable address in a family.
+func (s *state) mayLackFamily(e *discovery.Entry, f family) bool {
+	// A reachable cluster has some address, so it can lack one family only if it has the other. That is cheaper to
+	// check than the paths.
+	return s.anyExportPublishes(e, f.other()) && s.anyPathFailsOrLacks(e, f)
+}
+
+// anyPathFailsOrLacks reports whether the path to some cluster fails its checks in one family, or lacks a needed one.
+func (s *state) anyPathFailsOrLacks(e *discovery.Entry, needed ...family) bool {
 	var buffer [4]route.Path
-	return slices.ContainsFunc(s.paths.Resolve(buffer[:0], e), func(p route.Path) bool {
-		// Mixed means that some clients have only IPv4 and others only IPv6, so both are needed.
-		failsIPv6Clients := clients == ipfamily.Mixed && p.LacksFamily(bool(ipv6))
-		return p.HasFailedFamily || p.LacksFamily(bool(needed)) || failsIPv6Clients
-	})
+	for _, p := range s.paths.Resolve(buffer[:0], e) {
+		if p.HasFailedFamily {
+			return true
+		}
+		for _, f := range needed {
+			if p.LacksFamily(f == ipv6) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (s *state) anyExportPublishes(e *discovery.Entry, f family) bool {
+	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return s.publishesFamily(c, f) })
 }
 
 // publishesFamily reports whether an export has any address of a family, whether or not clients can use it.

@@ -66,7 +66,7 @@ func (d *Decider) resolveName(name string) (*target, error) {
 		case len(prefix) == 1:
 			return d.clusterTarget(e, cluster), nil
 		default:
-			return d.memberTarget(name, e, prefix, zone)
+			return memberTarget(name, e, prefix, zone)
 		}
 	}
 
@@ -107,7 +107,7 @@ func (d *Decider) isCluster(name string) bool {
 // An entry's key decides which virtual IP its clients get. Behind the tunnel, a single cluster or member may have a
 // virtual IP besides that of the whole service, and has a key of its own for it.
 func (d *Decider) clusterTarget(e *discovery.Entry, cluster string) *target {
-	i := slices.IndexFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster == cluster })
+	i := indexOfExport(e, cluster)
 	t := &target{cluster: cluster, entry: &discovery.Entry{Key: e.Key, Candidates: []discovery.Candidate{e.Candidates[i]}}}
 
 	if own := d.ClusterEntry(e, i); own != nil {
@@ -120,15 +120,13 @@ func (d *Decider) clusterTarget(e *discovery.Entry, cluster string) *target {
 
 // memberTarget returns the target for one endpoint of a headless service. prefix and zone are the labels before and
 // after NAME.NAMESPACE.
-func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []string) (*target, error) {
+func memberTarget(name string, e *discovery.Entry, prefix, zone []string) (*target, error) {
 	host, cluster := prefix[0], prefix[1]
 	if host == "" {
 		return nil, questionErrorf("name %.255q: empty host name: want HOST.CLUSTER.NAME.NAMESPACE", name)
 	}
 
-	t := d.clusterTarget(e, cluster)
-	t.host = host
-	t.service = e.Candidate(cluster)
+	t := &target{cluster: cluster, host: host, service: e.Candidate(cluster)}
 
 	// In zones of the Multi-Cluster Services API, such as svc.clusterset.local, all endpoints have host names.
 	service := t.service
@@ -140,10 +138,14 @@ func (d *Decider) memberTarget(name string, e *discovery.Entry, prefix, zone []s
 		return nil, unknownServiceErrorf("%.255q: %s", name, unknownMemberText(t, e.Key))
 	}
 
-	// Narrow the cluster's entry to the member.
-	t.entry.Candidates[0].Service = member
-	t.entry.Key = HostKey(host, cluster, member)
+	export := e.Candidates[indexOfExport(e, cluster)]
+	export.Service = member
+	t.entry = &discovery.Entry{Key: HostKey(host, cluster, member), Candidates: []discovery.Candidate{export}}
 	return t, nil
+}
+
+func indexOfExport(e *discovery.Entry, cluster string) int {
+	return slices.IndexFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster == cluster })
 }
 
 // withHostnames returns a service whose endpoints all have host names.
@@ -159,7 +161,7 @@ func withHostnames(s *discovery.Service) *discovery.Service {
 // unreachableReason explains why clients cannot be routed to the named cluster or endpoint. It returns "" if they can.
 func (t *target) unreachableReason(r *Route) string {
 	switch {
-	case t.host == "" && t.lacksOwnVirtualIP && r.Reach == locality.ByTunnel:
+	case t.lacksOwnVirtualIP && r.Reach == locality.ByTunnel:
 		return "the virtual IP routes to every cluster that exports the service: " +
 			"add the service to import.perCluster in watcher.yaml, or query the name without the cluster"
 	case t.host == "" || r.ReachesMember(t.service):

@@ -32,20 +32,9 @@ func (ex *explainer) outcomeOf(cluster int) outcome {
 		}
 	}
 
-	// The plan that clients follow may cover only the clusters that have their IP family. d.All ignores
-	// families, so it shows whether a cluster is out only for that reason.
-	d := ex.decision
-	o := outcome{Verdict: d.effectivePlan().Verdicts[cluster]}
-	if o.Tier == locality.TierOut {
-		if inAnyFamily := d.All.Verdicts[cluster]; inAnyFamily.Tier == locality.TierOut {
-			o.Verdict = inAnyFamily // it has the reason that applies to both families
-		} else {
-			o.lacksFamily = true
-		}
-	}
-
 	c := &ex.candidates[cluster]
-	o.Share = d.actualShare(cluster, ex.candidates)
+	o := ex.decision.familyOutcome(cluster)
+	o.Share = ex.decision.actualShare(cluster, ex.candidates)
 	o.reasonLabel = o.Reason.Label()
 	o.ruleText = ruleOf(o.Verdict, c)
 
@@ -53,6 +42,20 @@ func (ex *explainer) outcomeOf(cluster int) outcome {
 		ex.tunnel.correctOutcome(&o, c.Cluster)
 	}
 	return o
+}
+
+// familyOutcome returns a cluster's verdict in the IP family that clients use, and notes if that alone rules it out.
+func (d *Decision) familyOutcome(cluster int) outcome {
+	inClientFamily := d.effectivePlan().Verdicts[cluster]
+	inAnyFamily := d.All.Verdicts[cluster]
+	switch {
+	case inClientFamily.Tier != locality.TierOut:
+		return outcome{Verdict: inClientFamily}
+	case inAnyFamily.Tier == locality.TierOut:
+		return outcome{Verdict: inAnyFamily} // it has the reason that applies to both families
+	default:
+		return outcome{Verdict: inClientFamily, lacksFamily: true}
+	}
 }
 
 // lacksVirtualIP reports whether a cluster behind the tunnel is passed over, because local clients have no virtual IP.
