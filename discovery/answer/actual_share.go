@@ -8,17 +8,17 @@ import "github.com/isthmus-dns/isthmus/discovery/locality"
 
 // actualShare returns the part of the clients that a cluster really gets, which may differ from the planned one.
 func (d *Decision) actualShare(cluster int, candidates []locality.Candidate) float64 {
-	// The answers in the primary IP family decide where clients go. They follow the policy's plan for that family,
-	// unless avoidClosedPorts has replaced it with one that omits the clusters with a port down.
-	policyPlan := d.planWithin(d.families.primary)
-	dnsPlan := d.answerPlan(d.families.primary)
-	if dnsPlan != policyPlan {
-		return dnsPlan.Verdicts[cluster].Share
+	// In the primary family, only avoidClosedPorts makes the answers differ from the plan within that family.
+	primary := d.families.primary
+	avoidsClosedPorts := d.answerPlan(primary) != d.planWithin(primary)
+	if avoidsClosedPorts {
+		return d.answerPlan(primary).Verdicts[cluster].Share
 	}
 
 	// DNS and the tunnel follow the plan, but kube-proxy does not.
-	plan := d.effectivePlan() // like policyPlan, but for the clients of both families
-	kubeProxyPicksCluster := d.virtualIPFor(cluster) != nil && plan.Verdicts[cluster].In && !d.forwardsToTunnel()
+	plan := d.effectivePlan()
+	isBehindVirtualIP := d.virtualIPFor(cluster) != nil && plan.Verdicts[cluster].In
+	kubeProxyPicksCluster := isBehindVirtualIP && !d.virtualIPForwardsToTunnel()
 	if kubeProxyPicksCluster {
 		return d.shareFromKubeProxy(cluster, plan, candidates)
 	}

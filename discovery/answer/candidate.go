@@ -1,6 +1,8 @@
 package answer
 
 import (
+	"time"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
@@ -53,28 +55,16 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 		Freshness: s.liveness.freshness[c.Name],
 		Spare:     c.Drained || service.Drained, // used only if no other cluster can serve
 		Priority:  service.FailoverSettings().Priority,
-		Holds:     service.HoldsClients(), // its owner has delayed the failover
+		Holds:     service.HoldsClients(), // its failover delay keeps clients from other clusters
 		Health:    path.Health,
 	}
 
-	// The candidate gets the best health, the lowest round-trip time and the lowest latency band among its hops. A band
-	// is looked up, not computed from the time, because it also depends on the previous band (locality.NextBand).
-	health := s.health[c.Name]
 	for _, h := range path.Hops {
 		out.Gateway = max(out.Gateway, h.Health) // the hops are equally healthy, or never checked
-		if h.RTT == 0 {
-			continue // not measured
-		}
-		if out.RTT == 0 || h.RTT < out.RTT {
-			out.RTT = h.RTT
-		}
-
-		band := health.addresses[h.Measured].band
-		isNearest := out.Band == locality.NoBand || band < out.Band
-		if band != locality.NoBand && isNearest {
-			out.Band = band
-		}
 	}
+
+	health := s.health[c.Name]
+	out.RTT, out.Band = health.lowestLatency(path.Hops)
 
 	// A cluster may have too many addresses to measure them all. The others count as being as near as its nearest.
 	isExternal := service.Kind == discovery.KindExternal
@@ -83,6 +73,26 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 		out.RTT, out.Band = health.nearest, health.nearestBand
 	}
 	return out
+}
+
+// lowestLatency returns the lowest round-trip time and band (see clusterHealth) among the hops that were measured.
+func (h clusterHealth) lowestLatency(hops []route.Hop) (lowestRTT time.Duration, lowestBand locality.Band) {
+	for _, hop := range hops {
+		if hop.RTT == 0 {
+			continue // not measured
+		}
+		if lowestRTT == 0 || hop.RTT < lowestRTT {
+			lowestRTT = hop.RTT
+		}
+
+		// A band cannot be computed from the time alone, because it also depends on the previous band.
+		band := h.addresses[hop.Measured].band
+		isLowest := lowestBand == locality.NoBand || band < lowestBand
+		if band != locality.NoBand && isLowest {
+			lowestBand = band
+		}
+	}
+	return lowestRTT, lowestBand
 }
 
 // countServing matters for publishNotReadyAddresses, with which an endpoint is ready even if it is not serving, that

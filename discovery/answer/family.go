@@ -12,7 +12,8 @@ import (
 // itself, the only cluster with an IPv6 address would get all such clients, even as a canary or while it is drained.
 //
 // So one family, the primary, decides where clients go. As a rule, the name resolves in the secondary family only if
-// all selected clusters have it. A cluster is selected if it gets traffic in Decision.All, the plan that ignores families.
+// all selected clusters are reachable in it. A cluster is selected if it gets traffic in the overall plan, Decision.All.
+// It is unreachable in a family if it has no such address, or if all of them fail their health checks.
 
 // familyChoice says how the address queries for a service are answered.
 type familyChoice struct {
@@ -57,43 +58,52 @@ func (d *Decision) choosePrimary() family {
 	}
 }
 
-// chooseSecondaryPlan returns the plan for queries in the secondary family.
+// chooseSecondaryPlan returns the plan for queries in the secondary family: as a rule, the primary's plan or none.
 func (d *Decision) chooseSecondaryPlan() *locality.Plan {
+	if plan, isException := d.exceptionalSecondaryPlan(); isException {
+		return plan
+	}
+
+	if d.unreachableShare(d.families.secondary()) > 0 {
+		return emptyPlan // or the unreachable clusters would lose their clients to the others
+	}
+	return d.planWithin(d.families.primary)
+}
+
+// exceptionalSecondaryPlan covers the cases in which the name may resolve in the secondary family even if a selected
+// cluster is unreachable in it. The first case that applies wins.
+func (d *Decision) exceptionalSecondaryPlan() (plan *locality.Plan, isException bool) {
 	primary, secondary := d.families.primary, d.families.secondary()
-	sameAsPrimary := d.planWithin(primary)
-	independent := d.planWithin(secondary) // routes among the clusters that have the secondary family
+	isSingleStack := !d.families.clients.HaveBoth()
 
 	switch {
 	case d.families.clients == ipfamily.Mixed:
-		// Some clients have only IPv4 and others only IPv6, so each family needs answers.
-		return independent
+		// Some clients have only IPv4 and others only IPv6, so each family needs its own answers.
+		return d.planWithin(secondary), true
 	case d.tunnelPicksCluster() && d.virtual.route.hasAddress(secondary):
 		// Both families resolve to the local tunnel, which connects to the clusters in either family.
-		return sameAsPrimary
-	case d.unreachableShare(primary) > 0 && !d.families.clients.HaveBoth():
-		// The clients are single-stack, and a selected cluster lacks their family. If a client has the secondary
-		// family after all, that may be its only path to a healthy cluster.
-		return independent
+		return d.planWithin(primary), true
+	case isSingleStack && d.unreachableShare(primary) > 0:
+		// The clients' family is known only for their cluster as a whole. A Pod on the host network, for example, may
+		// also have the secondary family, and that may be its only path to a healthy cluster.
+		return d.planWithin(secondary), true
 	case d.failsOver(secondary):
-		// A selected cluster has the secondary family, but fails its checks there. Healthy clusters replace it.
-		return independent
-	case d.unreachableShare(secondary) > 0:
-		// A selected cluster lacks the secondary family, and would lose its clients to those that have it.
-		return emptyPlan
+		// Healthy clusters replace those that fail their checks in the secondary family.
+		return d.planWithin(secondary), true
 	default:
-		return sameAsPrimary
+		return nil, false
 	}
 }
 
 // unreachableShare returns the total share, from 0 to 1, of the selected clusters that clients cannot reach in a family.
 func (d *Decision) unreachableShare(f family) (share float64) {
 	plan := d.planWithin(f)
-	for i, v := range d.All.Verdicts {
-		if !v.In {
+	for i, overall := range d.All.Verdicts {
+		if !overall.In {
 			continue
 		}
 		if plan.Empty() || plan.Verdicts[i].Tier == locality.TierOut {
-			share += v.Share
+			share += overall.Share
 		}
 	}
 	return share
@@ -102,26 +112,46 @@ func (d *Decision) unreachableShare(f family) (share float64) {
 // failsOver reports whether selected clusters fail their health checks in a family, and healthy clusters replace them in
 // its answers. The records must not simply disappear, because some applications in dual-stack Pods use only one family.
 func (d *Decision) failsOver(f family) bool {
-	plan := d.planWithin(f)
-	unreachable := d.unreachableShare(f)
-	if !d.families.clients.HaveBoth() || plan.Empty() || unreachable == 0 {
+	if !d.families.clients.HaveBoth() {
 		return false
 	}
 
-	// Compare the family's plan with d.All. A cluster that is selected there, but out here, has to be replaced.
-	for i, v := range plan.Verdicts {
-		needsReplacement := d.All.Verdicts[i].In && v.Tier == locality.TierOut
-		if needsReplacement && !d.Routes[i].failsIn(f) {
-			return false // no check has failed: the cluster never had the family
-		}
-		if v.In && v.Reason.FailsChecks() {
-			return false // the replacement is unhealthy too
-		}
+	unreachable := d.unreachableShare(f)
+	if unreachable == 0 {
+		return false // no cluster needs a replacement
+	}
+	if !d.hasHealthyPlanWithin(f) || d.anySelectedNeverHad(f) {
+		return false
 	}
 
 	// Most clients follow the AAAA records, although IPv4 works. They must not all move to a canary or a standby,
 	// so IPv6 fails over only if the remaining clusters already have half of the traffic.
-	return f == ipv4 || 1-unreachable >= minTakeoverShare
+	remaining := 1 - unreachable
+	return f == ipv4 || remaining >= minTakeoverShare
+}
+
+// hasHealthyPlanWithin reports whether the plan within a family gives traffic to clusters, none of which fails its checks.
+func (d *Decision) hasHealthyPlanWithin(f family) bool {
+	plan := d.planWithin(f)
+	for _, inFamily := range plan.Verdicts {
+		if inFamily.In && inFamily.Reason.FailsChecks() {
+			return false
+		}
+	}
+	return !plan.Empty()
+}
+
+// anySelectedNeverHad reports whether the plan within a family excludes a selected cluster because it has no such
+// address at all, and not because health checks have failed.
+func (d *Decision) anySelectedNeverHad(f family) bool {
+	for i, inFamily := range d.planWithin(f).Verdicts {
+		overall := d.All.Verdicts[i]
+		isUnreachable := inFamily.Tier == locality.TierOut
+		if overall.In && isUnreachable && !d.Routes[i].failsIn(f) {
+			return true
+		}
+	}
+	return false
 }
 
 // clientFamilies returns the IP families of a viewer's clients. Older watchers do not send them, and the viewers in

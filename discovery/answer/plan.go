@@ -60,7 +60,8 @@ func (d *Decision) effectivePlan() *locality.Plan {
 // planWithin returns the plan for the clusters that have an address of one family.
 func (d *Decision) planWithin(f family) *locality.Plan { return ofFamily(f, d.V4, d.V6) }
 
-// makePlanWithin computes the plan that planWithin returns.
+// makePlanWithin computes the plan that planWithin returns: All if the family makes no difference, an empty plan if the
+// local cluster is selected and lacks the family, or else a new plan without the clusters that lack it.
 func (d *Decision) makePlanWithin(f family, in *inputs) *locality.Plan {
 	lacksFamily := func(cluster int) bool {
 		r := &d.Routes[cluster]

@@ -11,44 +11,53 @@ import (
 //
 // For example, the clients are in west, and east is reachable only through the tunnel:
 //
-//   - Tunnelled and forwardsToTunnel are true, even while east is on standby. They describe only the virtual IP.
-//   - tunnelPicksCluster is true while DNS gives all clients that virtual IP, and false while some get west's ClusterIP.
-//   - bypassesTunnel is true if east is selected before the virtual IP exists, and DNS returns another cluster meanwhile.
+//	selected  virtual IP  DNS returns            tunnelPicksCluster  bypassesTunnel
+//	east      exists      the virtual IP         true                false
+//	west      exists      west's ClusterIP       false               false
+//	east      not yet     a standby, or nothing  true (assumed)      true with a standby
+//	west      not yet     west's ClusterIP       true (assumed)      false
 
-// Tunnelled reports whether the virtual IP routes to the local tunnel, because a remote cluster is reachable only
-// through it.
+// Tunnelled reports whether any cluster, even a standby, is reachable only through the tunnel.
 func (d *Decision) Tunnelled() bool {
 	return slices.ContainsFunc(d.Routes, func(r Route) bool { return r.Reach == locality.ByTunnel })
 }
 
-// forwardsToTunnel reports whether the virtual IP routes to the local tunnel for either reason: to reach a remote
-// cluster, or to route each HTTP request.
-func (d *Decision) forwardsToTunnel() bool { return d.virtual.perRequest || d.Tunnelled() }
+// virtualIPForwardsToTunnel reports whether the virtual IP has the local tunnel behind it, instead of gateways. Routing
+// per request needs that even if all clusters are reachable without the tunnel.
+func (d *Decision) virtualIPForwardsToTunnel() bool { return d.virtual.perRequest || d.Tunnelled() }
 
-// tunnelPicksCluster reports whether all clients connect through the local tunnel. The clusters' IP families do not
-// matter then, because the tunnel connects to them in either.
+// tunnelPicksCluster reports whether all clients connect through the local tunnel, or are assumed to. The clusters' IP
+// families do not matter then, because the tunnel connects to them in either.
 func (d *Decision) tunnelPicksCluster() bool {
-	if d.Tunnelled() && !d.HasVirtualIP() {
-		// The virtual IP is still being created, or the clients are in a remote cluster. Assume that they can use it.
-		return true
+	if !d.HasVirtualIP() {
+		// It may not exist yet, or the clients may be in a remote cluster, whose virtual IPs are unknown here.
+		// Assume that they use the tunnel if any cluster requires it.
+		return d.Tunnelled()
 	}
 
-	// The name must resolve to the tunnel in the IP family that decides where clients go.
 	f := d.families.primary
-	familyPlan := d.planWithin(f) // unlike d.All, it considers only the clusters with an address of that family
-	resolvesToTunnel := d.forwardsToTunnel() && d.virtual.route.hasAddress(f) && !familyPlan.Empty()
-	if !resolvesToTunnel {
+	if d.planWithin(f).Empty() {
+		return false // with no cluster to pick, DNS returns no address, not even the virtual IP
+	}
+	return d.virtualIPForwardsToTunnel() && d.virtual.route.hasAddress(f) && !d.mayConnectDirectly(f)
+}
+
+// mayConnectDirectly reports whether DNS may give clients the local cluster's own Service instead of the virtual IP.
+// The plan within f must not be empty.
+func (d *Decision) mayConnectDirectly(f family) bool {
+	local := d.virtual.directCluster
+	if local == noCluster {
 		return false
 	}
 
-	// DNS must not send any clients straight to the local cluster's own Service.
-	local := d.virtual.directCluster // noCluster unless clients reach it without the virtual IP
-	someConnectDirectly := local != noCluster && (d.All.Verdicts[local].In || familyPlan.Verdicts[local].In)
-	return !someConnectDirectly
+	overall := d.All.Verdicts[local]            // SRV records may follow this one
+	inFamily := d.planWithin(f).Verdicts[local] // address records follow this one, in which a standby may be selected
+	return overall.In || inFamily.In
 }
 
 // bypassesTunnel reports whether DNS sends clients to other clusters than the selected ones, because the virtual IP
-// at which they would enter the tunnel does not exist yet.
+// at which they would enter the tunnel does not exist yet. tunnelPicksCluster is then true as well, by its assumption,
+// so test bypassesTunnel first to learn where clients go now.
 func (d *Decision) bypassesTunnel() bool {
 	if !d.virtual.isAwaited {
 		return false

@@ -102,7 +102,8 @@ func (d *Decision) restrictToVirtualIP(f family, in *inputs) *locality.Plan {
 
 	local := d.virtual.directCluster
 	isLocalSelected := local != noCluster && d.All.Verdicts[local].In
-	if !isLocalSelected || d.Routes[local].hasAddress(f.other()) {
+	localNeedsFamily := isLocalSelected && !d.Routes[local].hasAddress(f.other())
+	if !localNeedsFamily {
 		return emptyPlan // clients use the other family
 	}
 

@@ -30,7 +30,7 @@ func (d *Decision) Shares() shareip.Shares { return d.shareIPs.summary }
 
 // chooseShareIPs finds the share IPs that DNS returns instead of the service's virtual IP.
 func (d *Decision) chooseShareIPs(s *state, in *inputs) shareIPUse {
-	if !d.HasVirtualIP() || d.forwardsToTunnel() {
+	if !d.HasVirtualIP() || d.virtualIPForwardsToTunnel() {
 		return shareIPUse{} // DNS or the tunnel picks the cluster, and both apply weights
 	}
 	summary := d.summarizeShares(in)
