@@ -99,12 +99,12 @@ func (g *group) isAnyUp(addrs []netip.Addr) bool {
 // resolvedTargets lists the targets to check, with one for each recent address of a host name. The first addresses of
 // all names come before any second address, so that every name keeps some if a limit cuts off the end of the list.
 func (g *group) resolvedTargets(mayDial func(netip.Addr) bool) []wantedTarget {
-	// byRank[i] has the i-th address of each name. A name may have maxAddrsPerName new addresses and as many old ones.
-	var byRank [2 * maxAddrsPerName][]wantedTarget
-	add := func(rank int, t wantedTarget) {
+	// byPosition[i] has the i-th address of each name. A name may have maxAddrsPerName new addresses and as many old ones.
+	var byPosition [2 * maxAddrsPerName][]wantedTarget
+	add := func(position int, t wantedTarget) {
 		isExcluded := t.PublicOnly && discovery.IsPrivate(t.Addr)
 		if t.Check != discovery.CheckNone && mayDial(t.Addr) && !isExcluded {
-			byRank[rank] = append(byRank[rank], t)
+			byPosition[position] = append(byPosition[position], t)
 		}
 	}
 
@@ -119,7 +119,7 @@ func (g *group) resolvedTargets(mayDial func(netip.Addr) bool) []wantedTarget {
 			}
 		}
 	}
-	return slices.Concat(byRank[:]...)
+	return slices.Concat(byPosition[:]...)
 }
 
 // addrsForClients returns the addresses to publish for a host name. It prefers those that have been checked: unchecked

@@ -18,7 +18,7 @@ func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 		Observations: make([]*pathhealth.Observation, len(g.probes)),
 		Heartbeat:    g.heartbeat,
 		Period:       h.period(),
-		Notice:       h.FirstVerdict(),
+		Notice:       h.FirstVerdict(), // how long it takes to notice a dead target
 		Now:          now,
 		TakesTurns:   g.takesTurns(),
 	}
@@ -27,7 +27,7 @@ func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 	}
 
 	judgement := pathhealth.Judge(in)
-	judgement.Inherit(g.published.verdict)
+	judgement.Inherit(g.published.verdict) // what was down stays down, if the new results cannot tell
 	return judgement
 }
 

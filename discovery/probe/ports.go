@@ -115,21 +115,21 @@ func (s *portSet) list(maxExtraPorts int) targetList {
 		return cmp.Or(compareBools(x.Second, y.Second), x.compare(y.Target))
 	})
 
-	var byRank [][]wantedTarget // byRank[i] has the i-th port of each address
+	var byPosition [][]wantedTarget // byPosition[i] has the i-th port of each address
 	portCounts := map[portKey]int{}
 	for _, t := range sorted {
 		address := portKey{addr: t.Addr, host: t.Host}
-		rank := portCounts[address]
+		position := portCounts[address]
 		portCounts[address]++
-		if rank == len(byRank) {
-			byRank = append(byRank, nil)
+		if position == len(byPosition) {
+			byPosition = append(byPosition, nil)
 		}
-		byRank[rank] = append(byRank[rank], *t)
+		byPosition[position] = append(byPosition[position], *t)
 	}
 
-	firstExtraRank := min(len(byRank), checksPerAddress)
-	regular := slices.Concat(byRank[:firstExtraRank]...)
-	extra := slices.Concat(byRank[firstExtraRank:]...)
+	firstExtra := min(len(byPosition), checksPerAddress)
+	regular := slices.Concat(byPosition[:firstExtra]...)
+	extra := slices.Concat(byPosition[firstExtra:]...)
 	kept := min(len(extra), maxExtraPorts)
 	return targetList{targets: append(regular, extra[:kept]...), omitted: s.omitted + len(extra) - kept}
 }

@@ -8,6 +8,19 @@
 // A check is "silent" if it gets no reply at all, not even a reset. A "sample" is a remote endpoint or gossip address that
 // is checked only to learn whether its cluster is alive. The code calls every other target a gateway.
 //
+// A service has gateways of its own, such as its load balancer, or uses "cluster-wide" ones. Those are the tunnel and the
+// "gateway sets": named lists of gateways, which the cluster's operator configures for many services.
+//
+// The "origin" of a target, a [pathhealth.Origin], says why it is checked:
+//
+//	Role     whether it is a gateway or a sample, and which sort of sample
+//	Kind     the kind of its gateway, such as load balancer or node port
+//	Owner    who controls it: the namespace for a service's own gateway, or else the cluster's operator
+//	Service  a number that identifies its service, and is also its rank in the order of checks
+//
+// A "path" is all gateways of one kind and IP family in a cluster, such as its IPv4 load balancers. They tend to fail
+// together. A cluster's "verdict" says which of its paths work, and whether it is alive at all.
+//
 // Three words describe a bad target. It is "failing" if its last check failed, [Down] after [Health.Unhealthy] such
 // checks in a row, and "condemned" if it is inferred to be down from the silence of other targets.
 //

@@ -102,7 +102,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	s.reuseUnchanged(g.published)
 
 	s.coverage = p.coverageOf(g, s.results)
-	s.coverage.Witnessed = judgement.Witnessed
+	s.coverage.Witnessed = judgement.Witnessed // the owners for which the checks would show the loss of each path
 	return s
 }
 

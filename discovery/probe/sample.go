@@ -33,7 +33,7 @@ type endpoint struct {
 	namespace, zone string
 	isTCP           bool
 	hash            uint64
-	rank            int // how many endpoints of its namespace, zone and IP family come before it
+	position        int // how many endpoints of its namespace, zone and IP family come before it
 }
 
 // appendEndpoints adds the ready endpoints of a service. Those without a TCP port refuse the check, which is a reply too.
@@ -74,10 +74,10 @@ func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
 	counts := map[stratum]int{}
 	for i, e := range all {
 		in := stratum{e.namespace, e.zone, e.at.Addr().Is6()}
-		all[i].rank = counts[in]
+		all[i].position = counts[in]
 		counts[in]++
 	}
-	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.rank, y.rank) })
+	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.position, y.position) })
 
 	sampled := map[int]int{} // by IP family
 	for _, e := range all {

@@ -8,14 +8,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// This file derives a cluster's targets from its records. There are two kinds of gateways:
-//
-//   - Cluster-wide gateways serve many services. They are the tunnel and the gateway sets, which the cluster's record
-//     lists for the services that have no gateway of their own.
-//   - The other gateways belong to one service, such as its load balancer or its node ports.
-//
-// Each target points to an origin, which says why it is checked: the kind of its gateway, the owner (a namespace or the
-// cluster's operator), and the position of its service in the order of checks.
+// This file derives a cluster's targets from its records, and gives each its origin. The targets are samples, cluster-wide
+// gateways, and the gateways of single services. The package comment defines these terms.
 
 // Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
 //
@@ -97,7 +91,7 @@ func (c *targetCollector) addService(s *discovery.Service) {
 }
 
 // addServiceGateways adds the ports that a service uses at its gateways. If any of them needs a new check, the
-// service gets the next position in the order of checks.
+// service gets a rank in the order of checks.
 func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []discovery.Gateway) {
 	usesGatewaySet := len(s.Gateways) == 0
 
@@ -117,7 +111,7 @@ func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []di
 			}
 		}
 	}
-	c.order.assignNext(newOrigins)
+	c.order.assignRank(newOrigins)
 }
 
 // addClusterWide adds a gateway set or the tunnel.
@@ -131,7 +125,7 @@ func (c *targetCollector) addClusterWide(gateways []discovery.Gateway) {
 			newOrigins = append(newOrigins, origin)
 		}
 	}
-	c.order.assignNext(newOrigins)
+	c.order.assignRank(newOrigins)
 }
 
 // isClusterWide reports whether a target is owned by the cluster's operator, and not by a namespace.

@@ -24,7 +24,7 @@ import (
 //   - None of these: the verdict adds nothing to the health of the hops.
 func exportHealth(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pathhealth.Health {
 	switch {
-	case p.Reach.Remote():
+	case p.Reach.Remote(): // through a gateway or the tunnel
 		return healthOfHops(p.Hops, verdict, s)
 	case p.Reach == locality.ByEndpoint && HasExternalEndpoints(s):
 		return healthOfExternalServers(p, verdict)

@@ -120,7 +120,10 @@ func (v *View) dropConflicting(c *discovery.Cluster, service *discovery.Service,
 
 	localService := v.live.Table.Service(v.viewer.Cluster, service.Key())
 	return slices.DeleteFunc(hops, func(h Hop) bool {
-		isUsedLocally := v.live.Taken.Has(h.Addr, h.Gateway, service)
-		return isUsedLocally && !v.local.Names(localService, h.Addr)
+		if isUsedLocally := v.live.Taken.Has(h.Addr, h.Gateway, service); !isUsedLocally {
+			return false
+		}
+		isSharedGateway := v.local.Names(localService, h.Addr)
+		return !isSharedGateway
 	})
 }

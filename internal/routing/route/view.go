@@ -6,6 +6,11 @@
 // clusters publish about themselves and their exports. A hop is one address by which a remote cluster is entered. The
 // watcher is the controller of Isthmus in each cluster, which also runs the health checks.
 //
+// In the code, an export is a [discovery.Candidate], and a [discovery.Entry] has all exports of one service. The field
+// [Class.Entry] is unrelated: it says how a cluster is entered. A verdict is what the watcher concludes about a remote
+// cluster from all its checks and its gossip heartbeats. Evidence says which of these a result rests on: see
+// [View.LossEvidence].
+//
 // Start reading in class.go and path.go. [View.Classify] reads only records, so that virtual IPs and status do not
 // change with each health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, verdict.go),
 // keeps the best of them (selection.go), and judges the export as a whole (health.go). What only the tunnel needs is in
