@@ -12,8 +12,8 @@ import (
 // A service has a family gap if a selected cluster has no usable address in an IP family that clients use. This file
 // finds such services for `isthmus status`.
 
-// FamilyGaps finds the services in which a selected cluster lacks the IP family in which clients connect. If another
-// cluster has that family, the clients go there, and the service is misrouted. Otherwise they get no address, and it is
+// FamilyGaps finds the services in which a selected cluster lacks the IP family in which clients connect. If DNS
+// sends those clients to another cluster, the service is misrouted. If they get no address, it is
 // unresolvable. FamilyGaps walks over the whole table.
 func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
 	s := d.current()

@@ -41,7 +41,8 @@ func (s *state) applyMissingHeartbeats(e *discovery.Entry, candidates []locality
 // route then sets this evidence, but leaves it to applyMissingHeartbeats whether the candidate is down.
 func seemsLost(c locality.Candidate) bool { return c.Health.Evidence == pathhealth.ByHeartbeats }
 
-// hasLiveExport reports whether an undrained cluster can serve a service, and is local, replies or sends heartbeats.
+// hasLiveExport reports whether clients have an export to fail over to: one that is not drained, has serving endpoints,
+// is reachable, and is not merely assumed to be up.
 func (s *state) hasLiveExport(e *discovery.Entry) bool {
 	for i, path := range s.paths.Resolve(nil, e) {
 		c := s.candidateOf(e.Candidates[i], path.Reach, &path)

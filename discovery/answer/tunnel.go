@@ -9,7 +9,7 @@ import (
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which
 // routes to the local tunnel. The tunnel, and not DNS, then picks a cluster for each connection.
 //
-// For example, the clients are in west, and east is reachable only through the tunnel:
+// For example, the clients are in west, which the virtual IP omits, and east is reachable only through the tunnel:
 //
 //	selected  virtual IP  DNS returns            tunnelPicksCluster  bypassesTunnel
 //	east      exists      the virtual IP         true                false

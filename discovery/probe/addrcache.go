@@ -50,7 +50,7 @@ func (c *addrCache) update(found []netip.Addr, err error, now time.Time, isAnyUp
 		c.setLatest(found)
 	}
 	if len(c.lastSeen) > maxAddrsPerName {
-		clear(c.lastSeen) // too many have accumulated; the renewal below adds the latest ones again
+		clear(c.lastSeen) // too many have accumulated; the latest ones return below, unless the answer is negative
 	}
 
 	// Only NXDOMAIN and NODATA let the latest addresses expire. They outlast an outage of the name server.

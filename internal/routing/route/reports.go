@@ -35,11 +35,14 @@ func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.G
 
 	// A shape stands for the services that have the same ports, gateways and settings.
 	for _, shape := range table.Shapes(c.Name) {
+		if shape.Service.Tunnel {
+			continue // clients do not use its gateways
+		}
 		for _, g := range shape.Service.Gateways {
 			if len(all) >= discovery.MaxCheckedOf {
 				return all
 			}
-			if !known[identify(g)] && !shape.Service.Tunnel {
+			if !known[identify(g)] {
 				known[identify(g)] = true
 				all = append(all, g)
 			}
@@ -59,9 +62,13 @@ func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
 // ok is false if there is no path.
 func (v *View) Encrypted(export discovery.Candidate) (encrypted, ok bool) {
 	c := v.Classify(export)
+
+	// For a local export, sharesNetwork means that the local cluster has declared a network, which others may be on.
 	othersReachPodsDirectly := c.Kind == Local && c.sharesNetwork && len(export.Service.Endpoints) > 0
 	if c.Kind == Direct || othersReachPodsDirectly {
 		return false, true
 	}
-	return c.Entry == Tunnel, len(c.Gateways) > 0
+
+	hasPath := len(c.Gateways) > 0
+	return c.Entry == Tunnel, hasPath
 }
