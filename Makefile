@@ -92,7 +92,7 @@ test: ## run the unit tests and the checks of the repository in short form; FULL
 ifdef PKG
 	$(GOTEST) -count=1 $(UNIT_FLAGS) $(PKG)
 else
-	@echo 'Step 1 of 2: compiling Isthmus with CoreDNS and the Kubernetes client. The first time, this takes about 3 minutes on two cores.'
+	@echo 'Step 1 of 2: compiling Isthmus with CoreDNS and the Kubernetes client. The first time, this takes about 5 minutes on two cores.'
 	+@$(MAKE) --silent copy BIN=$(TEST_BIN)
 	@echo 'Step 2 of 2: compiling and running the $(if $(FULL),full,short) tests of $(words $(UNIT_PACKAGES)) packages, the slowest first.'
 	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) ./internal/watcher/ ./internal/tunnel/proxy/ ./internal/tunnel/requests/ $(UNIT_PACKAGES)
