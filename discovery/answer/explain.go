@@ -60,7 +60,7 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 	ex := d.newExplainer(s, viewer, name.entry)
 
 	// A name such as db-0.east.db.shop selects one cluster or endpoint, so its entry has only one route. That route is
-	// useless if it also leads to others, as a gateway in front of several Pods does. Plain names have no such problem.
+	// useless if it also forwards to others, as a gateway in front of several Pods does. Plain names have no such problem.
 	unreachable := name.unreachableReason(&ex.routes[0])
 	if unreachable != "" {
 		ex.routes[0] = Route{Reach: locality.NoAddress}

@@ -15,7 +15,7 @@ import (
 // all selected clusters are reachable in it. A cluster is selected if it gets traffic in the overall plan, Decision.All.
 // It is unreachable in a family if it has no such address, or if all of them fail their health checks.
 
-// familyChoice says how the address queries for a service are answered.
+// familyChoice says how a service resolves in each IP family.
 type familyChoice struct {
 	clients         ipfamily.Clients // the families that clients have
 	primary         family
