@@ -102,7 +102,13 @@ func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	switch s, off := &p.requestedCluster(r).switches, r.FormValue("on") == "false"; r.FormValue("what") {
+	c := p.requestedCluster(r)
+	if name := r.FormValue("cluster"); name != "" && name != c.name {
+		http.Error(w, fmt.Sprintf("unknown cluster %.64q: use a name that GET /switch lists", name), http.StatusBadRequest)
+		return
+	}
+
+	switch s, off := &c.switches, r.FormValue("on") == "false"; r.FormValue("what") {
 	case "cluster":
 		s.all.Store(off)
 	case "503":
