@@ -2,9 +2,11 @@ package deploy_test
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -37,6 +39,16 @@ func run(name string, args ...string) (string, error) {
 	return out.String(), nil
 }
 
+// commandResults has a sync.OnceValues for each command line of runOnce.
+var commandResults sync.Map
+
+// runOnce is run for a command that only reads the repository. Many tests need the same manifests.
+func runOnce(name string, args ...string) (string, error) {
+	first := sync.OnceValues(func() (string, error) { return run(name, args...) })
+	result, _ := commandResults.LoadOrStore(fmt.Sprintf("%q %q", name, args), first)
+	return result.(func() (string, error))()
+}
+
 func decode(t *testing.T, text string) []*unstructured.Unstructured {
 	t.Helper()
 	objects, err := kubetest.Decode([]byte(text))
@@ -48,9 +60,19 @@ func decode(t *testing.T, text string) []*unstructured.Unstructured {
 // kustomize builds a directory.
 func kustomize(t *testing.T, dir string) []*unstructured.Unstructured {
 	t.Helper()
-	out, err := run(tool(t, "kustomize"), "build", dir)
+	return decode(t, kustomizeYAML(t, dir))
+}
+
+func kustomizeYAML(t *testing.T, dir string) string {
+	t.Helper()
+	build := runOnce
+	if filepath.IsAbs(dir) { // a test's own copy, which it may change
+		build = run
+	}
+
+	out, err := build(tool(t, "kustomize"), "build", dir)
 	require.NoError(t, err, out)
-	return decode(t, out)
+	return out
 }
 
 // chart is this directory.
@@ -67,7 +89,7 @@ func helm(t *testing.T, values ...string) (string, error) {
 	for _, value := range values {
 		args = append(args, "--set", value)
 	}
-	return run(tool(t, "helm"), args...)
+	return runOnce(tool(t, "helm"), args...)
 }
 
 // cluster holds the chart's required values, as in base/watcher.yaml.

@@ -121,12 +121,7 @@ func TestUpgradeFromRelease(t *testing.T) {
 }
 
 func testUpgradeFromRelease(t *testing.T, r testcluster.Release) {
-	build := func(dir string) string {
-		text, err := run(tool(t, "kustomize"), "build", dir)
-		require.NoError(t, err, text)
-		return text
-	}
-	old, now := build(filepath.Join(releaseDeployDir(t, r), "base")), build("base")
+	old, now := kustomizeYAML(t, filepath.Join(releaseDeployDir(t, r), "base")), kustomizeYAML(t, "base")
 	kinds := kindsOf(append(decode(t, old), decode(t, now)...)...)
 	clusters := kubetest.StartAll(t, 2)
 	upgraded, fresh := newKubectl(t, clusters[0]), newKubectl(t, clusters[1])
@@ -177,8 +172,7 @@ func pruneFlags(t *testing.T) []string {
 // TestPruneKeepsActiveConfigMaps checks that pruning keeps the new ConfigMaps and the watchers' own.
 func TestPruneKeepsActiveConfigMaps(t *testing.T) {
 	t.Parallel()
-	now, err := run(tool(t, "kustomize"), "build", "base")
-	require.NoError(t, err, now)
+	now := kustomizeYAML(t, "base")
 	c := kubetest.Start(t)
 	k := newKubectl(t, c)
 	changed := regexp.MustCompile(`isthmus-watcher-config-[a-z0-9]{10}`).ReplaceAllString(now, "isthmus-watcher-config-0123456789")
