@@ -73,7 +73,12 @@ func randomSlice(random *rand.Rand, service, name string) *discoveryv1.EndpointS
 // TestCiliumEndsLikeKubeProxy moves endpoints between the slices of Isthmus and that of Kubernetes, while writes fail.
 func TestCiliumEndsLikeKubeProxy(t *testing.T) {
 	const orders discovery.Key = "orders.shop"
-	for seed := range uint64(*writerSeeds / 3) {
+	seeds := *writerSeeds / 3
+	if testing.Short() {
+		seeds = min(seeds, 2) // one for each kind of Service
+	}
+
+	for seed := range uint64(seeds) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 2))
 			w := startWriter(t, seed, apiFaults{})

@@ -24,6 +24,9 @@ func forClients(t *testing.T, standby site, test func(t *testing.T, gotPercent, 
 		"404s":       func(m *model) { m.missingPath = third },
 		"long polls": func(m *model) { m.pollPath = third },
 	} {
+		if testing.Short() && name != "patient" {
+			continue
+		}
 		for _, fails := range failureRates {
 			t.Run(fmt.Sprint(name, " at ", fails), func(t *testing.T) {
 				m := newModel(site{name: local, fails: fails}, standby)

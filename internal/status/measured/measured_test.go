@@ -106,6 +106,10 @@ func TestLastingErrors(t *testing.T) {
 		"rare errors":                {100, 0.002, 0.002, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && tt.rate > 10 {
+				t.Skip("simulates too many requests")
+			}
+
 			var problems, notes float64
 			for seed := range uint64(seeds) {
 				s := newShop(seed, tt.rate, 10*time.Second)

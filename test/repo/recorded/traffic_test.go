@@ -21,6 +21,13 @@ import (
 
 var scenarios = flag.Uint64("scenarios", 100, "how many scenarios the property tests run")
 
+func scenarioCount() uint64 {
+	if testing.Short() {
+		return min(*scenarios, 20)
+	}
+	return *scenarios
+}
+
 // The router draws without a seed. These make a correct share fail once in a billion comparisons: six standard deviations.
 const (
 	clientsPerName = 1000
@@ -30,7 +37,7 @@ const (
 // TestReportsMatchTraffic sends clients through DNS, the import slices and the tunnel's router, and compares where they end with what
 // the watcher reports. Whether a server works is taken from the scenario's facts.
 func TestReportsMatchTraffic(t *testing.T) {
-	for seed := range *scenarios {
+	for seed := range scenarioCount() {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSite(newScenario(seed))
 			get := s.serveAPI(t)
@@ -63,7 +70,7 @@ func TestReportsMatchTraffic(t *testing.T) {
 
 // TestOrderOfEventsDoesNotMatter applies the events of each scenario in two orders, and compares the slices and the reports.
 func TestOrderOfEventsDoesNotMatter(t *testing.T) {
-	for seed := range *scenarios {
+	for seed := range scenarioCount() {
 		var outcomes [2][]string
 		for i := range outcomes {
 			synctest.Test(t, func(t *testing.T) {
