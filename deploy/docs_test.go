@@ -337,7 +337,8 @@ const releasedLinks = `
 	docs/platforms.md docs/private-clusters.md docs/published-hosts.md docs/published-hosts-reference.md docs/recipes.md
 	docs/gateways.md#add-the-tunnel docs/private-clusters.md#connect-ipv4-and-ipv6-clusters docs/routed-services.md docs/security.md
 	docs/stateful-services.md docs/troubleshooting.md docs/watcher.yaml.md docs/without-kubernetes.md
-	docs/operation.md#dead-nodes docs/operation.md#replace-a-lost-ca docs/operation.md#rotate-the-root-ca`
+	docs/operation.md#dead-nodes docs/operation.md#replace-a-lost-ca docs/operation.md#rotate-the-root-ca
+	docs/replace-and-restore.md#replace-a-lost-ca`
 
 // TestLinksInMessagesResolve checks the pages and headings that the code, the manifests and the alerts name.
 func TestLinksInMessagesResolve(t *testing.T) {

@@ -23,7 +23,7 @@ type recovery struct {
 	loads []load // the first URL of each is the control, a local Service
 }
 
-// TestBackupAndRestore follows "Back up and restore" in docs/replace-and-restore.md.
+// TestBackupAndRestore follows docs/backup.md.
 func TestBackupAndRestore(t *testing.T) {
 	t.Setenv(oneNodeEnv, "1")
 	o, run := startReader(t)
@@ -81,7 +81,7 @@ func (r recovery) testLostCA(t *testing.T) {
 	steps[4].follow(t, r.shell)
 	r.runExpectingError(t, connectWith+lost, "does not trust the root CA")
 
-	r.followSection(t, "### Replace a lost CA")
+	r.followSection(t, "## Replace a lost CA")
 	for _, name := range []string{"clusters.yaml", "west-security.yaml", "east-security.yaml"} {
 		want, err := os.ReadFile(filepath.Join(lost, name))
 		require.NoError(t, err)
@@ -135,10 +135,10 @@ func (r recovery) testRestoredNamespace(t *testing.T) {
 	_, err := r.west.shell("", "kubectl -n isthmus create -f -", backup)
 	require.NoError(t, err)
 	const problem = "the cluster DNS does not forward to the agents"
-	require.Contains(t, readSection(t, "docs/replace-and-restore.md", "### Restore the namespace"), problem)
+	require.Contains(t, readSection(t, "docs/backup.md", "## Restore the namespace"), problem)
 	pageStep{script: "isthmus status --context west || true", shown: problem}.await(t, r.shell)
 
-	r.followSection(t, "### Restore the namespace")
+	r.followSection(t, "## Restore the namespace")
 	values := r.east.kubectl(t, `-n isthmus get configmap isthmus-values -o jsonpath='{.data.values\.yaml}'`)
 	require.Contains(t, values, r.west.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"))
 	r.east.awaitIsthmus(t) // its watchers restart with the new address
@@ -184,7 +184,7 @@ func (r recovery) testRestoredEtcd(t *testing.T) {
 
 	r.rig.mustRun(t, "restore-etcd", "1")
 	r.awaitDrained(t, false)
-	r.followSection(t, "### Restore etcd")
+	r.followSection(t, "## Restore etcd")
 	r.awaitDrained(t, true)
 
 	r.run(t, "undrain west")
@@ -210,7 +210,7 @@ func (r recovery) awaitDrained(t *testing.T, want bool) {
 
 // followSection runs the only block of commands under a heading.
 func (r recovery) followSection(t *testing.T, heading string) {
-	steps := pageSteps(readSection(t, "docs/replace-and-restore.md", heading))
+	steps := pageSteps(readSection(t, "docs/backup.md", heading))
 	require.Len(t, steps, 1)
 	steps[0].follow(t, r.shell)
 }

@@ -28,7 +28,7 @@ const (
 )
 
 // LostCAHint ends the messages that a user gets who no longer has the CA's directory.
-const LostCAHint = "If the CA's directory is lost, see docs/replace-and-restore.md#replace-a-lost-ca"
+const LostCAHint = "If the CA's directory is lost, see docs/backup.md#replace-a-lost-ca"
 
 // Dir is the path of a PKI directory.
 type Dir string
