@@ -49,7 +49,7 @@ func TestArgoCD(t *testing.T) {
 	s.west.kubectl(t, `-n argocd patch application isthmus-west --type merge -p '{"status": {"operationState": {"phase": "Terminating"}}}'`)
 	argo.awaitStatus(t, "Synced Healthy Succeeded")
 
-	s.run(t, "failover disable --all-routed --context west")
+	s.run(t, readUpgradeGuide(t).convertBack.arguments())
 	s.west.kubectl(t, "-n argocd label secret west isthmus-")
 	s.west.awaitNone(t, "-n argocd get applications")
 	s.west.pipeChart(t, argo.valuesFile(), "--set dnsForwarding.remove=true", "apply")

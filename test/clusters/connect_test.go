@@ -127,7 +127,9 @@ func TestConnect(t *testing.T) {
 	differences, err := west.shell(dir, "kubectl diff --server-side --force-conflicts --field-manager isthmus-connect -f west/isthmus.yaml", "")
 	require.NoError(t, err, "a dry run writes what connect applies: %s", differences)
 
-	o.run(t, "connect --context central --context west --image "+f.images.product)
+	add := pageSteps(readSection(t, "docs/connect.md", "### Add a cluster"))
+	require.Len(t, add, 1)
+	o.run(t, add[0].arguments())
 	central.awaitCurl(t, "http://web.demo.global", "Name: east")
 	f.logDuration(t, "a third one, with load balancers")
 	t.Run("OnlyWest", func(t *testing.T) { testOnlyWest(t, o) })

@@ -86,6 +86,8 @@ func TestHelmInstallation(t *testing.T) {
 
 	s.west.kubectl(t, "-n edge wait --for=condition=Available deployment --all --timeout=4m")
 	s.east.kubectl(t, "-n isthmus wait --for=condition=Available deployment --all --timeout=4m")
+	t.Run("Upgrade", s.testHelmUpgrade)
+
 	s.east.kubectl(t, "-n demo annotate --overwrite service web isthmus.dev/export=true")
 	s.west.awaitCurl(t, "http://web.demo.global", "Name: east")
 	s.east.awaitCurl(t, "http://orders.shop.global", "Name: east")
@@ -120,6 +122,16 @@ func TestHelmInstallation(t *testing.T) {
 		steps = replace(t, steps, "CONTEXT", "east", "delete namespace isthmus", "delete namespace isthmus --wait=false")
 		s.followUninstall(t, s.east, steps, eastCorefile)
 	})
+}
+
+// testHelmUpgrade follows docs/upgrading.md in east, whose release has the page's name and namespace.
+func (s shop) testHelmUpgrade(t *testing.T) {
+	want := s.load(t, "rig.local/isthmus:next", s.program)
+	s.runIn(t, s.east, "cd ../..\n"+replace(t, readUpgradeGuide(t).helm.script, "west", "east", "NEW", "next"))
+	s.east.awaitIsthmus(t)
+
+	got := s.east.kubectl(t, "-n isthmus get deployment isthmus-watcher -o jsonpath='{.spec.template.spec.containers[0].image}'")
+	require.Equal(t, want, got)
 }
 
 // useHelm puts a version of Helm on the path of the cluster's administrator.

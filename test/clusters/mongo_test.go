@@ -30,12 +30,14 @@ func TestMongoDB(t *testing.T) {
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
-	o := newOperator(t, f)
+	o, run := newReader(t, f)
 	o.run(t, "connect --context west --context east --context central --image "+f.images.product)
 	f.logDuration(t, "connected")
-	for _, c := range f.clusters {
-		c.apply(t, mongo(t, f, programs))
-	}
+
+	// The page's other two steps need mongosh, which `make mongodb` does not install. Python stands in for it.
+	g := guide{t, "docs/stateful-services.md", run}
+	g.do("cat >deploy/examples/mongodb.yaml <<'END'\n" + mongo(t, f, programs) + "END")
+	g.follow(g.steps("### Example: a MongoDB replica set", 3)[0])
 	for _, c := range f.clusters {
 		c.awaitRollout(t, "db", "statefulset/mongo")
 		c.kubectl(t, "-n db wait --for=condition=Ready pod/client --timeout="+waitTimeout.String())

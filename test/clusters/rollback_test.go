@@ -36,17 +36,20 @@ func testUpgradeUnderLoad(t *testing.T, release testcluster.Release) {
 	want := map[*cluster]wants{west: {"web.demo.global.": {address[:len(address)-1]}}}
 	west.holdConnection(t, "web.demo.global")
 
+	steps := readUpgradeGuide(t)
+	upgrade := replace(t, steps.connect.arguments(), "registry.example.com/isthmus:NEW", current.images.product)
+	downgrade := replace(t, steps.downgrade.arguments(), "registry.example.com/isthmus:OLD", previousImage)
 	for _, step := range []struct {
-		name, flags string
-		by          *operator
-		says        string
+		name, line string
+		by         *operator
+		says       string
 	}{
-		{"upgrade", "--image " + current.images.product, current, "terminating tunnel Pods have "},
-		{"rollback", "--downgrade --image " + previousImage, &previous, "Connected in "},
+		{"upgrade", upgrade, current, "terminating tunnel Pods have "},
+		{"rollback", downgrade, &previous, "Connected in "},
 	} {
 		begin := time.Now()
 		for _, c := range current.clusters {
-			require.Contains(t, step.by.run(t, "connect --context "+c.name+" "+step.flags), step.says)
+			require.Contains(t, step.by.run(t, replace(t, step.line, "west", c.name)), step.says)
 		}
 		time.Sleep(20 * time.Second) // until the old Pods have stopped accepting
 		sum := current.tallyResults(t, probers, begin, time.Now(), want, nil, time.Time{})

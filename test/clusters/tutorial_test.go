@@ -167,7 +167,11 @@ func startReader(t *testing.T, stacks ...stack) (o *operator, run func(script st
 	}
 	t.Setenv(clustersEnv, "2")
 	t.Setenv(keepEnv, "")
-	f := startStacks(t, stacks, "1.12.1")
+	return newReader(t, startStacks(t, stacks, "1.12.1"))
+}
+
+// newReader is startReader for clusters that already run.
+func newReader(t *testing.T, f *fleet) (o *operator, run func(script string) (string, error)) {
 	o, root := newOperator(t, f), t.TempDir()
 	const example = "deploy/examples/echo.yaml"
 	require.NoError(t, os.MkdirAll(filepath.Join(root, filepath.Dir(example)), 0o755))
