@@ -1,9 +1,7 @@
 package clusters
 
 import (
-	"fmt"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -11,8 +9,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
-
-var yamlBlock = regexp.MustCompile("(?ms)^ *```yaml\n(.*?)^ *```\n")
 
 const (
 	explainEcho  = "isthmus explain echo.demo --context west"
@@ -125,39 +121,4 @@ func followRoutedService(g guide) {
 	g.followSection("### Convert a Service back in an emergency", 1)
 	g.await(curlOrdinary, "Name: west")
 	g.do(annotate + "isthmus.dev/weight- isthmus.dev/balance-")
-}
-
-// guide is a page of the manual whose steps a test follows.
-type guide struct {
-	t    *testing.T
-	file string
-	run  func(script string) (string, error)
-}
-
-// steps returns the steps under a heading. It checks their number, so that no new one goes untested.
-func (g guide) steps(heading string, count int) []pageStep {
-	steps := listedSteps(readSection(g.t, g.file, heading))
-	require.Len(g.t, steps, count, heading)
-	return steps
-}
-
-func (g guide) follow(steps ...pageStep) {
-	for _, step := range steps {
-		step.follow(g.t, g.run)
-	}
-}
-
-func (g guide) followSection(heading string, count int) { g.follow(g.steps(heading, count)...) }
-
-// do runs a command that the page describes in its prose.
-func (g guide) do(script string) { g.follow(pageStep{script: script}) }
-
-// await repeats a command until it prints a line.
-func (g guide) await(script, line string) { pageStep{script: script, shown: line}.await(g.t, g.run) }
-
-// saveYAML writes the first YAML block under a heading to a file in the reader's directory.
-func (g guide) saveYAML(heading, name string) {
-	block := yamlBlock.FindStringSubmatch(readSection(g.t, g.file, heading))
-	require.NotNil(g.t, block, heading)
-	g.do(fmt.Sprintf("cat >%s <<'END'\n%sEND", name, block[1]))
 }
