@@ -192,6 +192,7 @@ GROUP_routed  := RoutedServices|RoutingGuides
 GROUP_istio   := Subsets
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|ManagedPlatforms
+GROUP_guides  := ConnectGuides|ServiceGuides
 GROUP_fleet   := Connect|FleetFromGit|ArgoCD|HelmInstallation
 GROUP_replace := ReplaceCluster|BackupAndRestore
 GROUP_private := PrivateClusters|PrivatePath
