@@ -462,6 +462,13 @@ func TestLocalErrorIsNotReportedAsMissingRoute(t *testing.T) {
 		require.Equal(t, "a local error keeps this watcher from checking the gateways of east: 198.18.0.1", found[0].Text)
 		require.Contains(t, found[0].Remedy, "open files")
 		require.Equal(t, "this cluster has no route to the gateways of west: 198.18.0.2", found[1].Text)
+
+		// An IPv4-only watcher never has a route to the second address of a dual-stack gateway.
+		p.SetTargets([]probe.Target{target("east", at(1)), target("east", at(2))})
+		time.Sleep(time.Minute)
+		found = p.Snapshot().Findings()
+		require.Len(t, found, 1)
+		require.Contains(t, found[0].Remedy, "open files")
 	})
 }
 

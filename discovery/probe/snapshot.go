@@ -96,44 +96,51 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 	}
 
 	for _, cluster := range slices.Sorted(maps.Keys(s.groups)) {
-		what, addrs := s.findUncheckable(cluster)
-		if len(addrs) == 0 {
-			continue
-		}
-
-		if slices.ContainsFunc(s.groups[cluster].results, func(r resultRef) bool { return r.state.noRoute }) {
-			all = append(all, finding.Finding{
-				Code:    finding.NoRoute,
-				Subject: finding.Subject{Cluster: cluster},
-				Text:    fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
-				Remedy:  "add a route, or give the " + what + " an address in an IP family that this cluster has",
-			})
-		} else {
-			all = append(all, finding.Finding{
-				Code:    finding.NoRoute,
-				Subject: finding.Subject{Cluster: cluster},
-				Text: fmt.Sprintf("a local error keeps this watcher from checking the %s of %s: %s",
-					what, cluster, finding.JoinFirst(addrs)),
-				Remedy: "check the watcher's limit of open files, and whether its host prohibits these connections",
-			})
+		if f, found := s.findUncheckable(cluster); found {
+			all = append(all, f)
 		}
 	}
 	return all
 }
 
-// findUncheckable returns the addresses of a cluster's gateways if all of their checks fail locally, or else those of its
-// tunnel if there is a route to none of them.
-func (s *Snapshot) findUncheckable(cluster string) (what string, addrs []string) {
+// findUncheckable reports a cluster if all of its checks fail locally, or if there is no route to its tunnel.
+func (s *Snapshot) findUncheckable(cluster string) (f finding.Finding, found bool) {
 	if !slices.ContainsFunc(s.groups[cluster].results, func(r resultRef) bool { return r.state.Impossible() }) {
-		return "", nil
+		return f, false
 	}
 
 	results := s.Cluster(cluster)
-	if gateways := addressesIfAll(results, Result.Impossible); len(gateways) > 0 {
-		return "gateways", gateways
+	lacksRoute := func(r Result) bool { return r.noRoute }
+	if addrs := addressesIfAll(results, lacksRoute); len(addrs) > 0 {
+		return noRouteFinding(cluster, "gateways", addrs), true
 	}
+	if addrs := addressesIfAll(results, Result.Impossible); len(addrs) > 0 {
+		return localErrorFinding(cluster, addrs), true
+	}
+
 	tunnel := slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel })
-	return "tunnel", addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
+	if addrs := addressesIfAll(tunnel, lacksRoute); len(addrs) > 0 {
+		return noRouteFinding(cluster, "tunnel", addrs), true
+	}
+	return f, false
+}
+
+func noRouteFinding(cluster, what string, addrs []string) finding.Finding {
+	return finding.Finding{
+		Code:    finding.NoRoute,
+		Subject: finding.Subject{Cluster: cluster},
+		Text:    fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
+		Remedy:  "add a route, or give the " + what + " an address in an IP family that this cluster has",
+	}
+}
+
+func localErrorFinding(cluster string, addrs []string) finding.Finding {
+	return finding.Finding{
+		Code:    finding.NoRoute,
+		Subject: finding.Subject{Cluster: cluster},
+		Text:    fmt.Sprintf("a local error keeps this watcher from checking the gateways of %s: %s", cluster, finding.JoinFirst(addrs)),
+		Remedy:  "check the watcher's limit of open files, and whether its host prohibits these connections",
+	}
 }
 
 // addressesIfAll returns the addresses of some targets if all of them match.
