@@ -116,8 +116,11 @@ func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
 			percent = 0
 		}
 		s.failing.Store(percent)
-	default:
+	case "gateway", "":
 		s.gateway.Store(off)
+	default:
+		http.Error(w, "what: want cluster, gateway or 503", http.StatusBadRequest)
+		return
 	}
 	p.listSwitches(w, r)
 }

@@ -8,18 +8,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSwitchOfUnknownCluster(t *testing.T) {
+func TestMistypedSwitch(t *testing.T) {
 	west := &cluster{name: "west"}
 	p := &page{clusters: []*cluster{west}}
-	switchOff := func(name string) int {
+	switchOff := func(query string) int {
 		w := httptest.NewRecorder()
-		p.setSwitch(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/switch?what=cluster&on=false&cluster="+name, nil))
+		p.setSwitch(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/switch?on=false&"+query, nil))
 		return w.Code
 	}
 
-	require.Equal(t, http.StatusBadRequest, switchOff("eats"))
-	require.False(t, west.switches.all.Load())
+	for _, query := range []string{"cluster=eats", "what=clutser"} {
+		require.Equal(t, http.StatusBadRequest, switchOff(query))
+		require.False(t, west.switches.gateway.Load())
+	}
 
-	require.Equal(t, http.StatusOK, switchOff(""), "west is the default")
-	require.True(t, west.switches.all.Load())
+	require.Equal(t, http.StatusOK, switchOff(""), "the default is west's gateway")
+	require.True(t, west.switches.gateway.Load())
 }
