@@ -117,7 +117,7 @@ func testPostgreSQL(t *testing.T, o *operator) {
 	awaitServer(both, "east")
 
 	o.rig.mustRun(t, "partition", "1", "2")
-	time.Sleep(16 * time.Second) // as docs/stateful-services.md says
+	time.Sleep(16 * time.Second) // as docs/routing-reference.md says
 	requireSecondHost("east is cut off")
 }
 
