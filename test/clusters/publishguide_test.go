@@ -20,15 +20,6 @@ import (
 var printedRecord = regexp.MustCompile(`\S+\.example\.com\. +(NS|A) .*\n`)
 
 const (
-	echoRoute = `
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: echo, namespace: demo}
-spec:
-  parentRefs: [{name: edge, namespace: traefik}]
-  hostnames: [echo.apps.example.com]
-  rules: [{backendRefs: [{name: echo, port: 80}]}]
-`
 	// These addresses are in the visitor's network namespace.
 	resolverIP = "127.0.0.1"
 	parentIP   = "127.0.0.2"
@@ -66,8 +57,9 @@ stub-zone:
 func followPublishedHost(g guide, f *fleet) {
 	for _, c := range f.clusters {
 		f.traefik(g.t, c)
-		c.apply(g.t, echoRoute)
 	}
+	g.saveYAML("## Prerequisites", "echo-route.yaml")
+	g.followSection("## Prerequisites", 1)
 
 	const heading = "## Publish a host"
 	steps := g.steps(heading, 4)

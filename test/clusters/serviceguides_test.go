@@ -10,7 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
-// TestServiceGuides runs the guides that restrict, debug, monitor and publish the tutorial's Service, and make one cluster active.
+// TestServiceGuides runs the guides that restrict, export, debug, monitor and publish the tutorial's Service, and make one cluster active.
 // A subtest defers the repair of what would break the later ones.
 func TestServiceGuides(t *testing.T) {
 	o, run := startReader(t)
@@ -21,9 +21,11 @@ func TestServiceGuides(t *testing.T) {
 	tutorial.follow(pageSteps(onlyInEast)...)
 	t.Run("ClientRules", func(t *testing.T) { followClientRules(guide{t, "docs/access-control.md", run}) })
 	t.Run("DenyByDefault", func(t *testing.T) { followDenyByDefault(guide{t, "docs/access-control.md", run}) })
+	t.Run("Export", func(t *testing.T) { followExport(guide{t, tutorial.file, run}) })
 
 	tutorial.followSection("## 4. Run the Service in both clusters", 3)
 	t.Run("DebugDNS", func(t *testing.T) { followDebugDNS(guide{t, "docs/names.md", run}) })
+	t.Run("FailoverCheck", func(t *testing.T) { followFailoverCheck(guide{t, "docs/failover.md", run}) })
 	t.Run("Alerts", func(t *testing.T) { followAlerts(guide{t, "docs/operation.md", run}) })
 	t.Run("PublishedHost", func(t *testing.T) { followPublishedHost(guide{t, "docs/published-hosts.md", run}, o.fleet) })
 
@@ -54,6 +56,36 @@ func followDenyByDefault(g guide) {
 
 	g.do("sed -i 's/auditClients: default/auditClients: none/' security.yaml; " + apply)
 	g.await(curlGlobal+" || isthmus calls --context east", "echo.demo in west default default denied")
+}
+
+// followExport takes the sections in reverse order, because the tutorial's Service is already exported.
+func followExport(g guide) {
+	defer func() {
+		g.followSection("## Export a Service of your own", 2)
+		g.await(curlGlobal, "Name: east")
+	}()
+
+	g.followSection("## Stop exporting", 1)
+	g.await(curlGlobal+" || true", "Could not resolve host")
+}
+
+// followFailoverCheck gives the standby the wrong targetPort, as the page assumes.
+func followFailoverCheck(g guide) {
+	setTargetPort := func(value string) {
+		g.do(`kubectl --context east -n demo patch service echo -p '{"spec": {"ports": [{"port": 80, "targetPort": ` + value + `}]}}'`)
+	}
+	check := g.steps("## Check a failover", 1)[0]
+
+	g.do("kubectl --context west -n demo annotate service echo isthmus.dev/import=true")
+	defer g.do("kubectl --context west -n demo annotate service echo isthmus.dev/import-")
+
+	setTargetPort("8099")
+	defer func() {
+		setTargetPort(`"http"`)
+		g.await(check.script, "echo.demo.svc has a standby")
+	}()
+
+	g.follow(check)
 }
 
 func followDebugDNS(g guide) {

@@ -54,10 +54,12 @@ func (s shop) testOneCrash(t *testing.T) {
 	require.True(t, within(3).allows(got), "errors lasted %s. %s", got, got.example)
 }
 
-// TestTutorial runs the commands of docs/tutorial.md.
+// TestTutorial runs the numbered steps of docs/tutorial.md. TestServiceGuides runs the sections after the cleanup.
 func TestTutorial(t *testing.T) {
 	_, run := startReader(t)
-	followSteps(t, readSource(t, "docs/tutorial.md"), run)
+	numbered, _, found := strings.Cut(readSource(t, "docs/tutorial.md"), "\n## Export a Service of your own\n")
+	require.True(t, found)
+	followSteps(t, numbered, run)
 }
 
 // TestFailoverGuide installs with Helm, runs the example of docs/failover.md, and finds out afterwards why its traffic moved.
