@@ -172,9 +172,9 @@ esac
 
 // TestStubsAgree checks that every stub forwards the same zone to the placeholder address.
 func TestStubsAgree(t *testing.T) {
-	readme, err := os.ReadFile("README.md")
+	reference, err := os.ReadFile(filepath.Join(docs, "operation-reference.md"))
 	require.NoError(t, err)
-	require.Contains(t, string(readme), "~~~ corefile\n"+stub(t, "10.96.0.53")+"~~~")
+	require.Contains(t, string(reference), "~~~ corefile\n"+stub(t, "10.96.0.53")+"~~~")
 	for _, file := range []string{"aks.yaml", "k3s.yaml"} {
 		t.Run(file, func(t *testing.T) {
 			var config struct{ Data map[string]string }

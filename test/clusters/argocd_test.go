@@ -19,7 +19,7 @@ import (
 )
 
 // TestArgoCD lets the real Argo CD install west from the fleet example, and then follows "Remove a cluster from a fleet" in
-// deploy/README.md.
+// deploy/examples/fleet/README.md.
 func TestArgoCD(t *testing.T) {
 	programs := filepath.Join(need.Path(t, "ISTHMUS_ARGOCD", "argocd"), "bin")
 	need.Path(t, recipesEnv, "recipes")

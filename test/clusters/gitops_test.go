@@ -19,7 +19,7 @@ import (
 // recipesEnv names the directory in which `make recipes` installs its servers.
 const recipesEnv = "ISTHMUS_RECIPES"
 
-// TestFleetFromGit follows "Run a fleet from Git" in deploy/README.md: a third cluster joins two others by
+// TestFleetFromGit follows deploy/examples/fleet/README.md: a third cluster joins two others by
 // `helm template | kubectl apply` alone.
 func TestFleetFromGit(t *testing.T) {
 	if os.Getenv(kubeconfigsEnv) != "" {
