@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/page"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -106,36 +107,46 @@ func TestDocumentedCommands(t *testing.T) {
 	require.NoError(t, err)
 	text, err := os.ReadFile(filepath.Join(root, "docs", "without-kubernetes.md"))
 	require.NoError(t, err)
-	page, _, _ := strings.Cut(string(text), "\n## Read manifests from a directory\n")
+	guide, manifests, _ := strings.Cut(string(text), "\n## Read manifests from a directory\n")
+	steps := page.Steps(string(text))
+	require.Len(t, steps, 5)
+	check, list, digVirtualIP, checkManifests := steps[0], steps[2], steps[3], steps[4] // the unit's ExecStart replaces steps[1]
+
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "bin"), 0o700))
 	require.NoError(t, os.Symlink(cluster.Binary(t), filepath.Join(dir, "bin", "isthmus")))
 	require.NoError(t, os.Symlink(filepath.Join(root, "deploy"), filepath.Join(dir, "deploy")))
 
-	commands := strings.Join(regexp.MustCompile(`(?m)^    ((?:bin/isthmus|ssh|scp) .*)$`).FindAllString(page, -1), "\n")
+	commands := strings.Join(regexp.MustCompile(`(?m)^    ((?:bin/isthmus|ssh|scp) .*)$`).FindAllString(guide, -1), "\n")
 	shell(t, dir, copying+commands)
 	shell(t, dir, copying+strings.NewReplacer("192.0.2.10", "198.51.100.10", "/west-", "/east-", "bin/isthmus pki", ": ").Replace(commands))
-	files := regexp.MustCompile("(?s)(?:```yaml|~~~ corefile)\n(.*?)(?:```|~~~)").FindAllStringSubmatch(page, -1)
+	files := regexp.MustCompile("(?s)(?:```yaml|~~~ corefile)\n(.*?)(?:```|~~~)").FindAllStringSubmatch(guide, -1)
 	require.Len(t, files, 5)
 	watchers := map[string]string{"west": files[0][1] + "health: {interval: 500ms, timeout: 500ms}\n", "east": files[1][1]}
 
 	machine(t, "192.0.2.20:9000")
 	second := machine(t, "192.0.2.21:9000")
 	hosts := map[string]string{"west": "192.0.2.10", "east": "198.51.100.10"}
+	configDir := func(site string) string { return filepath.Join(dir, hosts[site], "etc", "isthmus") }
+	processes := map[string]*cluster.Process{}
 	for site, address := range hosts {
-		etc := filepath.Join(dir, address, "etc", "isthmus")
+		etc := configDir(site)
 		require.NoError(t, os.WriteFile(filepath.Join(etc, "watcher.yaml"), []byte(watchers[site]), 0o600))
 		require.NoError(t, os.WriteFile(filepath.Join(etc, "Corefile"), []byte(strings.ReplaceAll(files[2][1], "west", site)), 0o600))
 		require.NoError(t, os.WriteFile(filepath.Join(etc, "tunnel.yaml"), []byte(watchers[site]+files[4][1]), 0o600))
 		shell(t, etc, cluster.Binary(t)+" check -c tunnel.yaml")
+		awaitStep(t, site, etc, check)
+
 		unit, err := os.ReadFile(filepath.Join(dir, address, "etc", "systemd", "system", "isthmus.service"))
 		require.NoError(t, err)
 		start := regexp.MustCompile(`(?m)^ExecStart=(.*)$`).FindStringSubmatch(string(unit))[1]
-		cluster.Program(t, dir, site, "ip", "netns", "exec", site,
-			"sh", "-ec", "mount -t tmpfs state /var/lib/isthmus; cd "+etc+"; exec "+filepath.Join(dir, address)+start).Start()
+		state := t.TempDir() // survives the restart, like the unit's StateDirectory
+		processes[site] = cluster.Program(t, dir, site, "ip", "netns", "exec", site,
+			"sh", "-ec", "mount --bind "+state+" /var/lib/isthmus; cd "+etc+"; exec "+filepath.Join(dir, address)+start)
+		processes[site].Start()
 	}
 
-	shown := regexp.MustCompile(`(?m)^    \$ (dig .*)\n    (\S+)\n    (\S+)\n`).FindStringSubmatch(page)
+	shown := regexp.MustCompile(`(?m)^    \$ (dig .*)\n    (\S+)\n    (\S+)\n`).FindStringSubmatch(guide)
 	require.NotNil(t, shown)
 	answers := func(site, want string) {
 		t.Helper()
@@ -148,10 +159,38 @@ func TestDocumentedCommands(t *testing.T) {
 	for site := range hosts {
 		answers(site, shown[2]+"\n"+shown[3]+"\n")
 	}
+	awaitStep(t, "east", dir, list)
+
 	second.Close()
 	for site := range hosts {
 		answers(site, "192.0.2.20\n")
 	}
+
+	for site, process := range processes {
+		process.Stop()
+		shell(t, configDir(site), "mv tunnel.yaml watcher.yaml")
+		process.Start()
+	}
+	awaitStep(t, "east", dir, digVirtualIP)
+
+	billing := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(manifests)
+	require.NotNil(t, billing)
+	shell(t, dir, "mkdir manifests; cat >manifests/billing.yaml <<'END'\n"+billing[1]+"END")
+	awaitStep(t, "west", dir, checkManifests)
+}
+
+// awaitStep repeats a step on a site's host until it has the output that the page shows.
+func awaitStep(t *testing.T, site, dir string, step page.Step) {
+	t.Helper()
+	script := "isthmus() { " + cluster.Binary(t) + " \"$@\"; }\n" + step.Script
+
+	wait.For(t, func(try wait.Try) {
+		cmd := exec.Command("ip", "netns", "exec", site, "sh", "-ec", script)
+		cmd.Dir = dir
+		out, err := cmd.CombinedOutput()
+		require.NoError(try, err, string(out))
+		require.Empty(try, page.MissingLines(string(out), step.Shown), "the output was:\n%s", out)
+	}, "%s in %s", step.Script, site)
 }
 
 // TestSystemdUnit checks that systemd reports no problem with the unit.
