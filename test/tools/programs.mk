@@ -125,7 +125,7 @@ postgresql:
 	  echo "make: no PostgreSQL without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
 	test -x $(POSTGRESQL)/bin/postgres || { set -x; micromamba create -y -q -p $(POSTGRESQL) -c conda-forge postgresql=18; }
 
-# The servers of docs/recipes.md, and Vault for deploy/README.md.
+# The servers of docs/recipes.md, and Vault for deploy/examples/fleet.
 RECIPES := $(CURDIR)/$(BUILD)/recipes
 
 recipes:
