@@ -75,8 +75,11 @@ copy: build
 # The first make test spends most of its time compiling. So it leaves out debug information, and does not optimize large packages
 # in which the tests spend little time. If bin/isthmus exists, reusing its cached packages is faster.
 # The flags are in GOFLAGS, because tests that run go must find the same packages in the cache.
-UNOPTIMIZED := k8s.io sigs.k8s.io helm.sh go.opentelemetry.io go.uber.org \
-  $(addprefix github.com/,aws caddyserver expr-lang google/gnostic-models quic-go isthmus-dns/isthmus/cmd isthmus-dns/isthmus/internal/cli)
+UNOPTIMIZED := k8s.io sigs.k8s.io helm.sh go.opentelemetry.io go.uber.org golang.org/x/text google.golang.org/grpc \
+  $(addprefix github.com/,aws caddyserver coredns/coredns/plugin expr-lang fxamacker google/gnostic-models json-iterator \
+    Masterminds oschwald prometheus/common prometheus/procfs quic-go spf13 stretchr) \
+  $(addprefix github.com/isthmus-dns/isthmus/,cmd discovery/export discovery/kube discovery/manifest discovery/virtual \
+    internal/cli internal/config internal/failover internal/status internal/watcher test/lib/watchertest test/repo)
 ifeq ($(FULL)$(wildcard $(BIN)),)
 test: GOFLAGS += '-gcflags=all=-c=1 -dwarf=false' $(foreach prefix,$(UNOPTIMIZED),'-gcflags=$(prefix)/...=-N -l -c=1 -dwarf=false')
 TEST_BIN := $(BUILD)/unoptimized/isthmus
