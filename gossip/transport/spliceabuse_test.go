@@ -58,6 +58,12 @@ func TestSpliceFlood(t *testing.T) {
 	require.NoError(t, err)
 	defer listener.Close()
 	east.setSibling("w1.east", listener.Addr().String())
+
+	// Run has started its own goroutines only once it accepts connections.
+	idle := spliced(t, east, nil)
+	wait.For(t, func(try wait.Try) { require.NotZero(try, east.inUse()) })
+	require.NoError(t, idle.Close())
+	wait.For(t, func(try wait.Try) { require.Zero(try, east.inUse()) })
 	before := runtime.NumGoroutine()
 
 	first := clientHello(t, "w1.east.prod", ProtoGossip)
