@@ -18,12 +18,12 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	dynamicfake "k8s.io/client-go/dynamic/fake"
-	"k8s.io/client-go/kubernetes/fake"
 	"k8s.io/client-go/kubernetes/scheme"
 	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 // creating is a source that leads and wants a Service "NAME-made" for each of some services. Its API server may refuse them.
@@ -66,7 +66,7 @@ func createObject(t *testing.T, services int, refuse func(name string) error) *c
 		svc, err := objects.Tracker().Get(action.GetResource(), "shop", name) // nothing has changed
 		return true, svc, err
 	})
-	leases := fake.NewClientset()
+	leases := fakekube.New()
 	leases.PrependReactor("create", "leases", func(action clienttesting.Action) (bool, runtime.Object, error) {
 		action.(clienttesting.CreateAction).GetObject().(metav1.Object).SetResourceVersion("1") // the fake gives none
 		return false, nil, nil

@@ -11,16 +11,16 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 // leaseServer is an API server that has nothing but the Lease.
-func leaseServer() *fake.Clientset {
+func leaseServer() *fakekube.Client {
 	resource := schema.GroupResource{Group: coordinationv1.GroupName, Resource: "leases"}
-	api, lease := fake.NewClientset(), &coordinationv1.Lease{}
+	api, lease := fakekube.New(), &coordinationv1.Lease{}
 	api.PrependReactor("*", resource.Resource, func(action clienttesting.Action) (bool, runtime.Object, error) {
 		if write, ok := action.(clienttesting.UpdateAction); ok { // or a CreateAction, which has the same methods
 			next := write.GetObject().(*coordinationv1.Lease).DeepCopy()

@@ -12,12 +12,12 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/kubernetes/fake"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	rules "github.com/isthmus-dns/isthmus/internal/publish"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 const (
@@ -528,7 +528,7 @@ func TestWildcardOwnerIsWarned(t *testing.T) {
 		forHost := func(at, host string) metav1.Object {
 			return parseIngress(t, at, published, strings.Replace(ingressSpec, shopHost, "'"+host+"'", 1), atPublicIP)
 		}
-		api := fake.NewClientset()
+		api := fakekube.New()
 		objects := []metav1.Object{
 			forHost("shop/any", "*."+shopHost), forHost("shop/www", "www."+shopHost), forHost("bank/pay", "pay."+shopHost),
 		}

@@ -9,8 +9,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
+
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 // TestNoAddress: what status says of a load balancer that comes, is replaced, and of an API server that is away.
@@ -20,7 +21,7 @@ func TestNoAddress(t *testing.T) {
 		Spec:       corev1.ServiceSpec{Type: corev1.ServiceTypeLoadBalancer, Ports: []corev1.ServicePort{{Port: 7946}}},
 	}
 	var away error
-	client := fake.NewClientset()
+	client := fakekube.New()
 	client.PrependReactor("list", "services", func(clienttesting.Action) (bool, runtime.Object, error) {
 		return true, &corev1.ServiceList{Items: []corev1.Service{*service}}, away
 	})

@@ -10,18 +10,18 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 // enableWithoutWatcher runs the steps, which fail, and returns the Services that are left.
 func enableWithoutWatcher(t *testing.T, svc *corev1.Service, c conversion, p plan) []corev1.Service {
-	return enableWith(t, fake.NewSimpleClientset(svc), svc, c, p)
+	return enableWith(t, fakekube.New(svc), svc, c, p)
 }
 
-func enableWith(t *testing.T, client *fake.Clientset, svc *corev1.Service, c conversion, p plan) []corev1.Service {
+func enableWith(t *testing.T, client *fakekube.Client, svc *corev1.Service, c conversion, p plan) []corev1.Service {
 	c.cluster = &kubeclient.Cluster{Client: client}
 	c.svc = svc
 	c.progress = func(line string) { t.Log(line) }
@@ -84,14 +84,14 @@ func TestFailedEnableKeepsBackendThatTunnelMayUse(t *testing.T) {
 func TestPatchWithLostReplyIsUndone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := newOrders(onStandby) // so the first patch adds the tunnel
-		client := fake.NewSimpleClientset(svc)
+		client := fakekube.New(svc)
 		isLost := false
 		client.PrependReactor("patch", "services", func(action clienttesting.Action) (bool, runtime.Object, error) {
 			if isLost {
 				return false, nil, nil
 			}
 			isLost = true
-			_, _, err := clienttesting.ObjectReaction(client.Tracker())(action)
+			_, _, err := clienttesting.ObjectReaction(client.Objects)(action)
 			require.NoError(t, err)
 			return true, nil, io.ErrUnexpectedEOF
 		})

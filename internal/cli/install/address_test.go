@@ -15,18 +15,18 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/kubernetes/fake"
 	k8stesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 // applier takes what connect applies. The Service isthmus-gossip gets its type in the fake cluster, too.
 type applier struct {
 	dynamic.NamespaceableResourceInterface
 	t      *testing.T
-	client *fake.Clientset
+	client *fakekube.Client
 	types  *[]string // that the Service has had
 }
 
@@ -66,13 +66,13 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 	gossip.Spec.Ports = []corev1.ServicePort{{Port: 7946, NodePort: 30946}}
 	watcher := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: watcherName, Namespace: namespace}}
 	watcher.Spec.IPFamilies = []corev1.IPFamily{corev1.IPv4Protocol}
-	client := fake.NewClientset(append(objects, gossip, watcher)...)
+	client := fakekube.New(append(objects, gossip, watcher)...)
 	client.PrependReactor("list", "nodes", func(action k8stesting.Action) (bool, runtime.Object, error) { // by name, which the tracker ignores
 		name, found := action.(k8stesting.ListAction).GetListRestrictions().Fields.RequiresExactMatch("metadata.name")
 		if !found {
 			return false, nil, nil
 		}
-		node, err := client.Tracker().Get(corev1.SchemeGroupVersion.WithResource("nodes"), "", name)
+		node, err := client.Objects.Get(corev1.SchemeGroupVersion.WithResource("nodes"), "", name)
 		require.NoError(t, err)
 		return true, &corev1.NodeList{Items: []corev1.Node{*node.(*corev1.Node)}}, nil
 	})

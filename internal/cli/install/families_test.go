@@ -17,11 +17,11 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/kubernetes/fake"
 	k8stesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 const (
@@ -324,7 +324,7 @@ func TestFamiliesWithAdmissionRule(t *testing.T) {
 	west, east, central := threeStacks(t)
 	east.families = nil
 	exempt := ""
-	east.Client.(*fake.Clientset).PrependReactor("create", "services", func(action k8stesting.Action) (bool, runtime.Object, error) {
+	east.Client.(*fakekube.Client).PrependReactor("create", "services", func(action k8stesting.Action) (bool, runtime.Object, error) {
 		if action.GetNamespace() != exempt {
 			return true, nil, errors.New("denied by a policy")
 		}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
-	"k8s.io/client-go/kubernetes/fake"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
@@ -36,7 +36,7 @@ func TestCacheDefeatsPercentages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hasPercentages := false
 		c := New(Config{
-			Resolv: file, Port: port, Zones: []string{"global"}, Client: fake.NewClientset(epoch("global")), Namespace: "isthmus",
+			Resolv: file, Port: port, Zones: []string{"global"}, Client: fakekube.New(epoch("global")), Namespace: "isthmus",
 			Logger: slog.New(slog.DiscardHandler), HasPercentages: func() bool { return hasPercentages },
 		})
 		look := func() []finding.Finding {

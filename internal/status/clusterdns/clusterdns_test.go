@@ -19,11 +19,11 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
@@ -94,7 +94,7 @@ func TestForwardingLostAndRestored(t *testing.T) {
 	serve(t, net.JoinHostPort(agentsIP, port), agents)
 	file := resolv(t, podSearch)
 	synctest.Test(t, func(t *testing.T) {
-		client := fake.NewClientset(service("isthmus-dns", agentsIP), service("isthmus-watcher", ""), epoch(""))
+		client := fakekube.New(service("isthmus-dns", agentsIP), service("isthmus-watcher", ""), epoch(""))
 		client.PrependReactor("create", "events", func(action clienttesting.Action) (bool, runtime.Object, error) {
 			e := action.(clienttesting.CreateAction).GetObject().(*corev1.Event)
 			e.Name = e.GenerateName + rand.Text() // as an API server does
@@ -170,7 +170,7 @@ func TestRepairIsNoticedAtOnce(t *testing.T) {
 	serve(t, net.JoinHostPort(agentsIP, port), agents)
 	file := resolv(t, podSearch)
 	synctest.Test(t, func(t *testing.T) {
-		client := fake.NewClientset(service("isthmus-dns", agentsIP), epoch(""))
+		client := fakekube.New(service("isthmus-dns", agentsIP), epoch(""))
 		c := New(Config{Resolv: file, Port: port, Zones: []string{"global"}, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler)})
 		go func() { _ = c.Run(t.Context()) }()
 		for range 5 { // a check may be due by chance
@@ -226,9 +226,9 @@ func TestFaultCauses(t *testing.T) {
 					serve(t, net.JoinHostPort(address, port), says)
 				}
 			}
-			client := fake.NewClientset(epoch("global"))
+			client := fakekube.New(epoch("global"))
 			if !tt.noService {
-				client = fake.NewClientset(epoch("global"), service("isthmus-dns", agentsIP))
+				client = fakekube.New(epoch("global"), service("isthmus-dns", agentsIP))
 			}
 			c := New(Config{Resolv: resolv(t, podSearch), Port: port, Zones: []string{"global"}, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler)})
 			for range failureThreshold {
@@ -252,7 +252,7 @@ func TestServiceImports(t *testing.T) {
 	port, has := freeport.Port(t), false
 	cluster := serve(t, net.JoinHostPort(clusterIP, port), agents)
 	serve(t, net.JoinHostPort(agentsIP, port), rcode(dns.RcodeRefused))
-	client := fake.NewClientset(epoch(""), service("isthmus-dns", agentsIP))
+	client := fakekube.New(epoch(""), service("isthmus-dns", agentsIP))
 	c := New(Config{Resolv: resolv(t, podSearch), Port: port, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler), MCS: func() bool { return has }})
 	for _, tt := range []struct {
 		has    bool
@@ -303,7 +303,7 @@ func TestDeadForwardingTarget(t *testing.T) {
 	})
 	serve(t, net.JoinHostPort(agentsIP, port), agents)
 	c := New(Config{
-		Resolv: resolv(t, podSearch), Port: port, Client: fake.NewClientset(service("isthmus-dns", agentsIP)), Namespace: "isthmus",
+		Resolv: resolv(t, podSearch), Port: port, Client: fakekube.New(service("isthmus-dns", agentsIP)), Namespace: "isthmus",
 	})
 
 	got := c.check(t.Context(), "global")

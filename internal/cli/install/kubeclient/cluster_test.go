@@ -7,9 +7,10 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/client-go/kubernetes/fake"
 	"k8s.io/client-go/rest"
 	clienttesting "k8s.io/client-go/testing"
+
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 func TestClusterName(t *testing.T) {
@@ -42,7 +43,7 @@ func TestRefuseUninstall(t *testing.T) {
 }
 
 func TestPickWatcherNamesMissingPermission(t *testing.T) {
-	client := fake.NewClientset()
+	client := fakekube.New()
 	c := &Cluster{Name: "west", Client: client}
 	const noPod = "no running Pod with " + WatcherLabel + " in the namespace isthmus of west"
 

@@ -19,9 +19,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/client-go/kubernetes/fake"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/test/lib/fakekube"
 )
 
 func TestReportMasquerading(t *testing.T) {
@@ -50,7 +50,7 @@ func TestReportMasquerading(t *testing.T) {
 				var all []*Site
 				for _, name := range []string{"west", "east", "north"} {
 					all = append(all, &Site{
-						Cluster: &kubeclient.Cluster{Name: name, Client: fake.NewClientset(pod)}, Progress: func(line string) { fmt.Fprintln(&out, line) },
+						Cluster: &kubeclient.Cluster{Name: name, Client: fakekube.New(pod)}, Progress: func(line string) { fmt.Fprintln(&out, line) },
 						Values: map[string]any{"tunnel": map[string]any{"enabled": true}, "expose": "tunnel"},
 					})
 				}
