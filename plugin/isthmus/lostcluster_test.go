@@ -32,7 +32,7 @@ func TestLostClustersLeaveTheAnswers(t *testing.T) {
 	}
 	slices.Sort(seeds)
 	if testing.Short() {
-		seeds = seeds[:2]
+		seeds = []uint64{2, 7} // small fleets: one with a restart, and one with health checks
 	}
 
 	for _, seed := range slices.Compact(seeds) {

@@ -12,6 +12,10 @@ import (
 
 // TestAllocationsOfRequest counts those of the handler, with the part of net/http that it calls.
 func TestAllocationsOfRequest(t *testing.T) {
+	if testing.Short() {
+		t.Skip("profiling each allocation takes seconds")
+	}
+
 	s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, cluster) })
 	for name, http2 := range map[string]bool{"HTTP1": false, "HTTP2": true} {
 		t.Run(name, func(t *testing.T) {
