@@ -72,20 +72,18 @@ demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
 copy: build
 	@mkdir -p $(BUILD); cmp -s $(BIN) $(BUILD)/isthmus || cp $(BIN) $(BUILD)/isthmus
 
-# The first make test spends most of its time compiling. So it leaves out debug information, and does not optimize large packages
-# in which the tests spend little time. If bin/isthmus exists, reusing its cached packages is faster.
+# The first make test spends most of its time compiling. So it leaves out debug information, and inlines only in the standard library.
+# If bin/isthmus exists, reusing its cached packages is faster.
 # The flags are in GOFLAGS, because tests that run go must find the same packages in the cache.
-UNOPTIMIZED := k8s.io sigs.k8s.io helm.sh go.opentelemetry.io go.uber.org golang.org/x/text google.golang.org/grpc \
-  $(addprefix github.com/,aws caddyserver coredns/coredns/plugin expr-lang fxamacker google/gnostic-models json-iterator \
-    Masterminds oschwald prometheus/common prometheus/procfs quic-go spf13 stretchr) \
-  $(addprefix github.com/isthmus-dns/isthmus/,cmd discovery/export discovery/kube discovery/manifest discovery/virtual \
-    internal/cli internal/config internal/failover internal/status internal/watcher test/lib/watchertest test/repo)
 ifeq ($(FULL)$(wildcard $(BIN)),)
-test: GOFLAGS += '-gcflags=all=-c=1 -dwarf=false' $(foreach prefix,$(UNOPTIMIZED),'-gcflags=$(prefix)/...=-N -l -c=1 -dwarf=false')
+test: GOFLAGS += '-gcflags=all=-l -c=1 -dwarf=false' '-gcflags=std=-c=1 -dwarf=false'
 TEST_BIN := $(BUILD)/unoptimized/isthmus
 else
 TEST_BIN := $(BIN)
 endif
+
+# These start first, so that no core is idle at the end.
+SLOW_PACKAGES := ./internal/watcher/ ./internal/tunnel/proxy/ ./internal/tunnel/requests/ ./plugin/isthmus/ ./internal/tunnel/
 
 # Many tests wait for sockets and timers, so more run at once than there are cores. Fuzz targets run their corpora.
 UNIT_FLAGS = -p 6 -parallel 8 $(if $(FULL),,-short) $(if $(value RUN),-v -run '$(value RUN)')
@@ -98,7 +96,7 @@ else
 	@echo 'Step 1 of 2: compiling Isthmus with CoreDNS and the Kubernetes client. The first time, this takes about 5 minutes on two cores.'
 	+@$(MAKE) --silent copy BIN=$(TEST_BIN)
 	@echo 'Step 2 of 2: compiling and running the $(if $(FULL),full,short) tests of $(words $(UNIT_PACKAGES)) packages, the slowest first.'
-	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) ./internal/watcher/ ./internal/tunnel/proxy/ ./internal/tunnel/requests/ $(UNIT_PACKAGES)
+	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) $(UNIT_FLAGS) $(SLOW_PACKAGES) $(UNIT_PACKAGES)
 endif
 
 clean: ## remove build output
@@ -150,15 +148,19 @@ screenshot: $(DEMO) tools ## update the picture of the web UI in the README
 
 ##@ Further tests that CI runs
 
-# The product's packages whose code or tests have a goroutine, a channel, a lock or an atomic. The slowest start first.
-CONCURRENT_PACKAGES = ./internal/tunnel/proxy/ ./internal/tunnel/requests/ ./internal/watcher/ $(sort $(dir $(shell grep -rlE \
+# The product's packages whose code or tests have a goroutine, a channel, a lock or an atomic.
+CONCURRENT_PACKAGES = $(SLOW_PACKAGES) $(sort $(dir $(shell grep -rlE \
   --include='*.go' '(^|[{;])\s*go \w|\bchan\b|<-|["/]sync["/]|AfterFunc|\.Go\b' ./cmd ./discovery ./gossip ./internal ./plugin)))
 RACE_LENGTH := -short
+
+# The arithmetic of TLS handshakes shares no memory, and would take a fifth of the detector's time in the tunnel's tests.
+UNINSTRUMENTED := crypto/ecdh $(addprefix crypto/internal/fips140/,bigmod edwards25519/field mlkem sha3)
+RACE_FLAGS := -race -gcflags=all=-dwarf=false $(UNINSTRUMENTED:%=-gcflags=%=-race=false)
 
 # The race detector needs no parallel threads, and with them Go 1.26 occasionally crashes when timers of a synctest
 # bubble expire together. By default it also delays each exit by a second. The linker takes less processor time with one thread.
 race: ## run the unit tests of concurrent code under the race detector, without the long ones
-	@CGO_ENABLED=1 GOMAXPROCS=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) -race -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
+	@CGO_ENABLED=1 GOMAXPROCS=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) $(RACE_FLAGS) -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
 
 $(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
@@ -166,7 +168,7 @@ $(BASELINES):
 	@rm -rf $@.new && mkdir -p $@.new && git archive $(@F) | tar -x -C $@.new && mv $@.new $@
 
 $(BUILD)/release/%/bin/isthmus: | $(BUILD)/release/%
-	cd $| && $(GO) build -buildvcs=false -ldflags '-s -w' -o bin/isthmus ./cmd/isthmus
+	mkdir -p $(@D) && cd $| && $(LINK_ONCE) ./cmd/isthmus bin/isthmus
 
 releases: $(BASELINES:%=%/bin/isthmus)
 
@@ -195,7 +197,7 @@ GROUP_routed  := RoutedServices|RoutingGuides
 GROUP_istio   := Subsets
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|ManagedPlatforms
-GROUP_guides  := ConnectGuides|ServiceGuides
+GROUP_guides  := ConnectGuides|ServiceGuides|DNSGuides|FleetGuide
 GROUP_fleet   := Connect|FleetFromGit|ArgoCD|HelmInstallation
 GROUP_replace := ReplaceCluster|BackupAndRestore
 GROUP_private := PrivateClusters|PrivatePath

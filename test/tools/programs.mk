@@ -14,6 +14,10 @@ ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
+# $(LINK_ONCE) PACKAGE FILE builds a program that rarely changes. Unlike go build, go run keeps the executable in Go's cache, so a fresh
+# clone does not link it again.
+LINK_ONCE := $(GO) run -exec 'install -C'
+
 $(BUILD)/tools/lint-%/bin/golangci-lint:
 	GO=$(GO) test/tools/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
 $(BUILD)/tools/actionlint-%/bin/actionlint:
@@ -33,15 +37,15 @@ kube:
 
 # Build the CoreDNS of several versions of Kubernetes.
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
-# the main go.mod small, and takes a minute to build with an empty cache. Without -buildvcs=false,
-# every commit of this repository would link them again.
+# the main go.mod small, and takes a minute to build with an empty cache.
 coredns:
+	@mkdir -p $(BUILD)/coredns
 	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
-	  $(GO) build -buildvcs=false -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
+	  $(LINK_ONCE) -modfile=$$file . $(CURDIR)/$(BUILD)/coredns/$${file%.mod}; done
 
 # Build cert-manager's controller.
 certmanager:
-	cd test/tools/certmanager && $(GO) build -buildvcs=false -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/certmanager .
+	mkdir -p $(BUILD) && cd test/tools/certmanager && $(LINK_ONCE) . $(CURDIR)/$(BUILD)/certmanager
 
 # The tests of deploy/ validate the manifests against these CRDs.
 CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
@@ -137,7 +141,7 @@ recipes:
 # dig for manual queries, dnsperf and h2load for benchmarks, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
 # the web UI, and a proxy and a packet capture for private clusters, and resolvers, an ingress, a zone checker and a CA for
-# published hosts, and skopeo for the upload of a release.
+# published hosts, skopeo for the upload of a release, and jq for the manual's commands.
 tools:
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \
@@ -163,6 +167,7 @@ tools:
 	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
 	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
 	command -v skopeo >/dev/null || missing="$$missing skopeo"; \
+	command -v jq >/dev/null || missing="$$missing jq"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	{ command -v chromium-headless-shell || command -v google-chrome; } >/dev/null || missing="$$missing chromium-headless-shell"; \
 	if [ -n "$$missing" ]; then \
