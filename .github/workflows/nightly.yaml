@@ -35,6 +35,7 @@ jobs:
       fail-fast: false
       matrix:
         targets:
+          - test # the short form without inlining, as in a new clone
           - prerelease
           - gameday
           - published
