@@ -72,7 +72,7 @@ func startAll(t testing.TB, n int, flags []string) []*Cluster {
 
 // StopAPI kills the API server; etcd and all data stay.
 func (c *Cluster) StopAPI() {
-	c.initial = nil
+	c.isStopped = true
 	c.api.kill()
 }
 
@@ -82,6 +82,7 @@ func (c *Cluster) StartAPI() {
 	c.t.Helper()
 	require.False(c.t, c.api.alive(), "API server runs already")
 	require.NoError(c.t, c.startAPI())
+	c.isStopped = false
 }
 
 // Admin is a configuration with every right (group system:masters).

@@ -65,7 +65,7 @@ const maxLeftovers = 500
 
 // reset undoes all writes since the snapshot, and reports whether the server is as good as new.
 func (s *server) reset() (bool, error) {
-	if s.initial == nil {
+	if s.initial == nil || s.isStopped {
 		return false, nil
 	}
 	reusable := true

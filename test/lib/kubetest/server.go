@@ -32,7 +32,8 @@ type server struct {
 	admin  *rest.Config
 	client kubernetes.Interface
 
-	initial *snapshot // nil if the server can't be reset
+	initial   *snapshot // nil if the server can't be reset
+	isStopped bool      // by its test, as opposed to a crash
 }
 
 // startServer returns when the API server is ready.

@@ -58,13 +58,17 @@ func TestShare(t *testing.T) {
 		c.ApplyYAML(leftovers)
 		return c
 	}
-	t.Run("first", func(t *testing.T) { use(t) })
+	t.Run("first", func(t *testing.T) {
+		c := use(t)
+		c.StopAPI()
+		c.StartAPI()
+	})
 	t.Run("reused", func(t *testing.T) {
 		use(t).ApplyYAML(policy)
 		require.Equal(t, hosts[0], hosts[1])
 	})
 	t.Run("not after a policy", func(t *testing.T) {
-		use(t)
+		use(t).StopAPI() // a reset would fail the test
 		require.NotEqual(t, hosts[1], hosts[2])
 	})
 }
