@@ -247,7 +247,7 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 
 # The other tests have no full length: make clusters runs them.
 e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
-	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run 'TestClusters|TestConnect|TestMongoDB' ./test/clusters/
+	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run '^Test(Clusters|Connect|MongoDB)$$' ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
 # tables and plots to build/sim.

@@ -362,14 +362,24 @@ func TestLinksInMessagesResolve(t *testing.T) {
 	}
 }
 
+var (
+	headingLine = regexp.MustCompile(`^#+ (.*)`)
+	notInAnchor = regexp.MustCompile(`[^\w\- ]`)
+)
+
 // anchors returns the anchors that GitHub generates for a page's headings.
 func anchors(t *testing.T, page string) []string {
 	t.Helper()
 	data, err := os.ReadFile(page)
 	require.NoError(t, err)
 	var all []string
-	for _, m := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(string(data), -1) {
-		name := regexp.MustCompile(`[^\w\- ]`).ReplaceAllString(strings.ToLower(m[1]), "")
+	for line := range strings.Lines(string(data)) {
+		m := headingLine.FindStringSubmatch(line)
+		if m == nil {
+			continue
+		}
+
+		name := notInAnchor.ReplaceAllString(strings.ToLower(m[1]), "")
 		all = append(all, strings.ReplaceAll(name, " ", "-"))
 	}
 	return all
