@@ -123,13 +123,8 @@ func (c *cluster) restartCoreDNS(t *testing.T) {
 func (c *cluster) awaitNoForwarding(t *testing.T) {
 	t.Helper()
 	c.restartCoreDNS(t)
-	c.awaitResolvesTo(t, "kubernetes.default.svc.cluster.local", "10.96.0.1")
-	c.awaitResolvesTo(t, "echo.demo.global", "192.0.2.1")
-}
-
-func (c *cluster) awaitResolvesTo(t *testing.T, name, address string) {
-	t.Helper()
-	awaitOutput(t, address+"\n", func() (string, error) { return c.exec("dig +short +time=2 " + name + ".") })
+	c.awaitDNS(t, "kubernetes.default.svc.cluster.local", "10.96.0.1")
+	c.awaitDNS(t, "echo.demo.global", "192.0.2.1")
 }
 
 // TestFleetGuide runs the commands of deploy/examples/fleet/README.md: west joins east, and is removed again.
@@ -177,7 +172,7 @@ func TestFleetGuide(t *testing.T) {
 
 	g.follow(uninstall)
 	west.awaitNone(t, "get namespaces,clusterroles,clusterrolebindings -l app.kubernetes.io/part-of=isthmus")
-	west.awaitResolvesTo(t, "kubernetes.default.svc.cluster.local", "10.96.0.1")
+	west.awaitDNS(t, "kubernetes.default.svc.cluster.local", "10.96.0.1")
 }
 
 // serveOIDCDiscovery publishes the cluster's service account keys as a cloud provider does, and returns the issuer's URL.
