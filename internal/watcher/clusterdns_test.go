@@ -57,7 +57,8 @@ func TestClusterDNS(t *testing.T) {
 			main := fmt.Sprintf(".:%s {\n bind 127.0.0.1\n cache 30\n template IN ANY . {\n rcode NXDOMAIN\n }\n}\n", port)
 			ours := strings.NewReplacer("global:53 {", "global:"+port+" {\n bind 127.0.0.1", "10.96.0.53", agent.addr).Replace(string(block))
 			checker := clusterdns.New(clusterdns.Config{
-				Resolv: resolv, Port: port, Zones: []string{"global"}, Client: fakekube.New(), Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler),
+				Resolv: resolv, Port: port, Zones: []string{"global"}, Client: fakekube.New(),
+				Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler),
 			})
 			stop := start(main + ours)
 			wait.For(t, func(try wait.Try) {

@@ -50,8 +50,9 @@ func TestReportMasquerading(t *testing.T) {
 				var all []*Site
 				for _, name := range []string{"west", "east", "north"} {
 					all = append(all, &Site{
-						Cluster: &kubeclient.Cluster{Name: name, Client: fakekube.New(pod)}, Progress: func(line string) { fmt.Fprintln(&out, line) },
-						Values: map[string]any{"tunnel": map[string]any{"enabled": true}, "expose": "tunnel"},
+						Cluster:  &kubeclient.Cluster{Name: name, Client: fakekube.New(pod)},
+						Progress: func(line string) { fmt.Fprintln(&out, line) },
+						Values:   map[string]any{"tunnel": map[string]any{"enabled": true}, "expose": "tunnel"},
 					})
 				}
 				responses := map[string][]string{"addr-east.isthmus-test.global": tt.east, "addr-north.isthmus-test.global": tt.north}
