@@ -9,10 +9,6 @@ import (
 )
 
 func TestCheckCorefileWarnings(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process for each case of a sequential command")
-	}
-
 	s := newSite(t)
 	valid := fmt.Sprintf("global {\n root pki\n isthmus {\n  watcher 127.0.0.1:%s\n  tls west-agent.crt west-agent.key ca.crt\n }\n}\n",
 		s.gossip)

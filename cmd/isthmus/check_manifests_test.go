@@ -12,10 +12,6 @@ import (
 )
 
 func TestCheckManifestInputs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process for each case of a sequential command")
-	}
-
 	const web = `apiVersion: v1
 kind: Service
 metadata:

@@ -61,7 +61,7 @@ func newSource(t testing.TB, access *rest.Config, change ...func(*kube.Config)) 
 		Settings:      west(),
 		Namespace:     namespace,
 		Identity:      t.Name(),
-		DiscoverEvery: 500 * time.Millisecond,
+		DiscoverEvery: 100 * time.Millisecond,
 		Logger:        slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Registerer:    prometheus.NewRegistry(),
 	}

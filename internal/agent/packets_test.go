@@ -36,10 +36,6 @@ const packetsCorefile = `.:%s {
 
 // The responses of both paths are the same, so only the allocations show that a real Corefile gets the packet path.
 func TestPacketPathDoesNotAllocate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs inlining, which the first make test turns off")
-	}
-
 	if !allocs.CanCount {
 		t.Skip("the race detector allocates")
 	}

@@ -69,7 +69,7 @@ func TestFirstDay(t *testing.T) {
 		west.awaitCurl(t, "http://web.demo.global", "Name: east")
 	}
 	for _, c := range f.clusters {
-		c.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --now")
+		c.restartCoreDNS(t)
 	}
 	answers()
 	f.logDuration(t, "all CoreDNS Pods killed, and all names answered again")

@@ -64,7 +64,7 @@ spec: {secretName: forged, commonName: central watcher, issuerRef: {name: isthmu
 
 	central.awaitRollout(t, "isthmus", "deployment/isthmus-dns-forwarder")
 	central.setCorefile(t, corefile)
-	central.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --now")
+	central.restartCoreDNS(t)
 	awaitOutput(t, "global:53", func() (string, error) { return central.corefile(t), nil })
 	central.awaitCurl(t, "http://web.demo.global", "Name: east")
 	f.logDuration(t, "names are back after a reset of the Corefile")

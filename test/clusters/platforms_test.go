@@ -145,7 +145,7 @@ func testPodDNS(t *testing.T, o *operator) {
 	_, original, _ := strings.Cut(kubeadmDNS, "Corefile: |\n")
 	original, _, _ = strings.Cut(original, "---")
 	west.setCorefile(t, original)
-	west.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --now")
+	west.restartCoreDNS(t)
 	out := o.run(t, "connect --context west --context east --dns pods")
 	require.Equal(t, original, west.corefile(t))
 

@@ -182,10 +182,6 @@ func wrapForPackets(t *testing.T, network string) (*Conn, func() net.Conn) {
 }
 
 func TestAnswerPacketsDoesNotAllocate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs inlining, which the first make test turns off")
-	}
-
 	t.Run("IPv4", func(t *testing.T) { checkAllocations(t, "udp4") })
 	t.Run("both families", func(t *testing.T) { checkAllocations(t, "udp") }) // as for a server block without bind
 }

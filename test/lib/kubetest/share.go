@@ -3,8 +3,8 @@ package kubetest
 import "sync"
 
 // Share lets the tests of a package use API servers in turn, because starting one takes five seconds of processor time.
-// A server is reset when its test ends. One that was restored, has its own flags, or is left stopped, with admission
-// rules or with very many objects is not used again. Call Share from TestMain:
+// A server is reset when its test ends. It is discarded instead if it is stopped, was restored, or has its own flags,
+// admission rules or very many objects. Call Share from TestMain:
 //
 //	defer kubetest.Share()()
 func Share() (stop func()) { return shared.enable() }
