@@ -1,10 +1,7 @@
 package clusters
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,8 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
-	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
@@ -52,18 +47,12 @@ func TestDNSGuides(t *testing.T) {
 	o.forwardManually(t, west, reference)
 }
 
-// createOverlays runs deploy/README.md up to step 6, in two clusters.
+// createOverlays runs deploy/README.md up to step 6.
 func (f *fleet) createOverlays(t *testing.T) {
 	f.steps = readSteps(t, f.manual)
 	f.copyDeployDir(t)
-	require.NoError(t, f.runSteps(f.clusters[0], f.steps.once...))
-	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, f.steps.address...) })
-
-	for i, c := range f.clusters {
-		peer := f.clusters[1-i].awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
-		f.settings[c] = replace(t, f.steps.settings[0], "west", c.name, "198.51.100.7", peer)
-		require.NoError(t, f.runSteps(c, slices.Concat(f.steps.secrets, f.steps.overlay)...))
-	}
+	f.followFirstSteps(t)
+	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, slices.Concat(f.steps.secrets, f.steps.overlay)...) })
 }
 
 // fakeAWS stands in for the EKS add-on, which copies the Corefile from its configuration to the ConfigMap.
@@ -130,7 +119,7 @@ func (c *cluster) awaitNoForwarding(t *testing.T) {
 // TestFleetGuide runs the commands of deploy/examples/fleet/README.md: west joins east, and is removed again.
 func TestFleetGuide(t *testing.T) {
 	helm := filepath.Join(need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools"), "helm")
-	programs := filepath.Join(need.Path(t, recipesEnv, "recipes"), "bin")
+	need.Path(t, recipesEnv, "recipes")
 	o, run := startReader(t)
 	west, east := o.clusters[0], o.clusters[1]
 	o.copyDeployDir(t)
@@ -140,19 +129,15 @@ func TestFleetGuide(t *testing.T) {
 	west.useHelm(t, helm)
 	west.apply(t, o.renderManifest(west, client))
 	west.startCertManager(t)
-	vault := freeport.Addr(t)
-	testcluster.Program(t, t.TempDir(), "vault", filepath.Join(programs, "vault"),
-		"server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+vault).Start()
+	vault, login := startEmptyVault(t, west)
 
-	env := fmt.Sprintf("export PATH=%s:$PATH VAULT_ADDR=http://%s VAULT_TOKEN=root\n", programs, vault)
 	placeholders := strings.NewReplacer("~/.config", o.root, "https://oidc.example.net/west", west.serveOIDCDiscovery(t))
 	g := guide{t, "deploy/examples/fleet/README.md", func(script string) (string, error) {
-		return west.shell(o.dir, env+placeholders.Replace(script), "")
+		return west.shell(o.dir, login+placeholders.Replace(script), "")
 	}}
-	g.await("vault secrets list", "secret/")
 
 	// With the default grace period, deleting the tunnel takes minutes.
-	values := fleetValues(t, "http://"+vault, east, east)
+	values := fleetValues(t, vault, east, east)
 	values = replace(t, values, "tunnel: {enabled: true}", "tunnel: {enabled: true, graceSeconds: 10}")
 	require.NoError(t, os.WriteFile(filepath.Join(o.dir, "values.yaml"), []byte(values), 0o600))
 
@@ -173,18 +158,4 @@ func TestFleetGuide(t *testing.T) {
 	g.follow(uninstall)
 	west.awaitNone(t, "get namespaces,clusterroles,clusterrolebindings -l app.kubernetes.io/part-of=isthmus")
 	west.awaitDNS(t, "kubernetes.default.svc.cluster.local", "10.96.0.1")
-}
-
-// serveOIDCDiscovery publishes the cluster's service account keys as a cloud provider does, and returns the issuer's URL.
-func (c *cluster) serveOIDCDiscovery(t *testing.T) string {
-	keys := c.kubectl(t, "get --raw /openid/v1/jwks")
-	mux := http.NewServeMux()
-	issuer := httptest.NewServer(mux)
-	t.Cleanup(issuer.Close)
-
-	discovery, err := json.Marshal(map[string]string{"issuer": issuer.URL, "jwks_uri": issuer.URL + "/keys"})
-	require.NoError(t, err)
-	mux.HandleFunc("/.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(discovery) })
-	mux.HandleFunc("/keys", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(keys)) })
-	return issuer.URL
 }

@@ -2,8 +2,6 @@ package clusters
 
 import (
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
-	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
@@ -93,22 +90,6 @@ func (c *cluster) pipeChart(t *testing.T, values, flags, verb string) {
 	const line = "%s/helm template isthmus %s -n isthmus -f %s --set cluster=%s --kube-version 1.34 %s | kubectl %s -f -"
 	_, err := c.shell("", fmt.Sprintf(line, os.Getenv("ISTHMUS_DEPLOY_TOOLS"), deployDir, values, c.name, flags, verb), "")
 	require.NoError(t, err)
-}
-
-// startVault configures a Vault for one cluster with vault.sh, and returns its address.
-func startVault(t *testing.T, c *cluster, pki string) string {
-	bin, address := filepath.Join(os.Getenv(recipesEnv), "bin"), freeport.Addr(t)
-	testcluster.Program(t, t.TempDir(), "vault", filepath.Join(bin, "vault"), "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+address).Start()
-	keys := c.kubectl(t, "get --raw /openid/v1/jwks")
-	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(keys)) }))
-	t.Cleanup(issuer.Close)
-	run := func(line string) (string, error) {
-		return c.shell(filepath.Join(deployDir, "examples/fleet"), fmt.Sprintf("export PATH=%s:$PATH VAULT_ADDR=http://%s VAULT_TOKEN=root; %s", bin, address, line), "")
-	}
-	awaitOutput(t, "secret/", func() (string, error) { return run("vault secrets list") })
-	_, err := run("./vault.sh init " + pki + " && ./vault.sh cluster prod " + c.name + " jwks_url=" + issuer.URL)
-	require.NoError(t, err)
-	return "http://" + address
 }
 
 // startCertManager runs cert-manager's controller beside the cluster.

@@ -64,15 +64,7 @@ func (f *fleet) install(t *testing.T) {
 			t.Cleanup(func() { f.uninstall(t, c) })
 		}
 	}
-	once := f.steps.once
-	for _, c := range f.clusters[2:] { // the manual has two
-		once = append(once, "isthmus pki issue --dir ~/.config/isthmus --cluster "+c.name)
-	}
-	require.NoError(t, f.runSteps(f.clusters[0], once...))
-	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, f.steps.address...) })
-	for i, c := range f.clusters {
-		f.settings[c] = replace(t, f.steps.settings[0], "west", c.name, "198.51.100.7", f.clusters[(i+1)%len(f.clusters)].awaitBalancerAddress(t, "isthmus", "isthmus-gossip"))
-	}
+	f.followFirstSteps(t)
 	f.deployDemo(t)
 	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, append(f.steps.secrets, f.steps.overlay...)...) })
 	for _, c := range f.clusters {
@@ -91,22 +83,35 @@ func (f *fleet) install(t *testing.T) {
 	f.logDuration(t, "the clusters' DNS restarted")
 }
 
+// followFirstSteps runs what kustomize and Helm have in common: it creates the certificates and the gossip addresses, and makes each
+// cluster's settings name the next one as its peer.
+func (f *fleet) followFirstSteps(t *testing.T) {
+	t.Helper()
+	once := f.steps.once
+	for _, c := range f.clusters[2:] { // the manual has two
+		once = append(once, "isthmus pki issue --dir ~/.config/isthmus --cluster "+c.name)
+	}
+	require.NoError(t, f.runSteps(f.clusters[0], once...))
+	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, f.steps.address...) })
+
+	for i, c := range f.clusters {
+		peer := f.clusters[(i+1)%len(f.clusters)].awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
+		f.settings[c] = replace(t, f.steps.settings[0], "west", c.name, "198.51.100.7", peer)
+	}
+}
+
 // followHelmSteps installs the chart in two clusters, with the manual's commands.
 func (f *fleet) followHelmSteps(t *testing.T, helm string) {
 	t.Helper()
-	s := readSteps(t, f.manual)
+	f.steps = readSteps(t, f.manual)
 	f.copyDeployDir(t)
-	require.NoError(t, f.runSteps(f.clusters[0], s.once...))
-	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, s.address...) })
-
-	for i, c := range f.clusters {
+	f.followFirstSteps(t)
+	for _, c := range f.clusters {
 		c.useHelm(t, helm)
-		peer := f.clusters[1-i].awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
-		f.settings[c] = replace(t, s.settings[0], "west", c.name, "198.51.100.7", peer)
 	}
 
 	repository, tag, _ := strings.Cut(f.images.product, ":")
-	lines := slices.Concat(s.secrets, s.helm, s.rest[1:], s.restart) // the rest begins with kustomize's last step
+	lines := slices.Concat(f.steps.secrets, f.steps.helm, f.steps.rest[1:], f.steps.restart) // the rest begins with kustomize's last step
 	script := replace(t, strings.Join(lines, "\n"), "registry.example.com/isthmus", repository, "v0.1.0", tag)
 	script = replace(t, script, " --set ", " --set-string ") // the rig's tag is a number
 	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, script) })
