@@ -66,7 +66,7 @@ func (f *fleet) install(t *testing.T) {
 	}
 	f.followFirstSteps(t)
 	f.deployDemo(t)
-	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, append(f.steps.secrets, f.steps.overlay...)...) })
+	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, slices.Concat(f.steps.secrets, f.steps.overlay)...) })
 	for _, c := range f.clusters {
 		f.addSettings(t, c)
 		f.keepDNS(t, c)
