@@ -1,4 +1,5 @@
-# k3s: CoreDNS imports the keys *.server of this ConfigMap. On RKE2, the Corefile must have that import.
+# k3s: CoreDNS imports the keys *.server of this ConfigMap. On RKE2, the Corefile must have that import,
+# and the Deployment is rke2-coredns-rke2-coredns.
 #
 #   DNS=$(kubectl -n isthmus get service isthmus-dns -o jsonpath='{.spec.clusterIP}')
 #   sed "s/10\.96\.0\.53/$DNS/" stub/k3s.yaml | kubectl apply --server-side -f -

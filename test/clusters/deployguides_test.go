@@ -95,6 +95,9 @@ func (f *fleet) forwardManually(t *testing.T, c *cluster, reference manual) {
 	c.restartCoreDNS(t)
 	c.awaitCurl(t, "http://echo.demo.global", "Name: east")
 
+	// If corefile.sh refuses the address, aws must not get the file of the previous run.
+	require.NoError(t, f.runSteps(c, "aws() { test ! -e coredns-eks.json; }", "DNS=None", eks))
+
 	// The rig has no kube-dns that would read the stub domain.
 	require.NoError(t, f.runSteps(c, address, gke))
 	want := fmt.Sprintf(`{"global": [%q]}`, c.service(t, "isthmus", "isthmus-dns").Spec.ClusterIP)
