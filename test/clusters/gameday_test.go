@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -280,6 +281,14 @@ type clientID struct {
 
 // record injects the fault, and repairs it.
 func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
+	var once sync.Once
+	repair := func() {
+		if row.repair != nil {
+			once.Do(func() { row.repair(t, s) })
+		}
+	}
+	defer repair() // after a failure, the next rows need it too
+
 	rec := recording{began: time.Now(), replies: map[clientID][]reply{}}
 	row.inject(t, s)
 	row.collectClaims(t, s, &rec)
@@ -293,9 +302,7 @@ func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
 		rec.addStatus(t.Context(), s)
 	}
 	<-timedOut
-	if row.repair != nil {
-		row.repair(t, s)
-	}
+	repair()
 
 	for _, r := range clients.replies(t, rec.began.Add(-lastingErrors)) {
 		id, result := parseClient(t, r.from)
