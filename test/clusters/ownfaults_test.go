@@ -41,7 +41,19 @@ var ownFaultRows = []gameDayRow{
 		},
 	}),
 	ownFault(gameDayRow{
-		name: "ClusterDNSDown", stopsDNS: true, status: "have had no update for", codes: []finding.Code{"TunnelTableOutdated"},
+		name: "WatchersUnreachable", status: "have had no update for", codes: []finding.Code{"TunnelTableOutdated"},
+		inject: func(t *testing.T, s shop) {
+			s.west.kubectl(t, `-n isthmus patch service isthmus-watcher -p '{"spec": {"selector": {"matches": "nothing"}}}'`)
+			s.restartWatchers(t)
+		},
+		repair: func(t *testing.T, s shop) {
+			s.west.kubectl(t, `-n isthmus patch service isthmus-watcher -p '{"spec": {"selector": {"matches": null}}}'`)
+			s.awaitIsthmus(t)
+		},
+	}),
+	// The tunnels may still get updates: if their lookups time out, they use the last address of the watchers' Service.
+	ownFault(gameDayRow{
+		name: "ClusterDNSDown", stopsDNS: true, status: "the cluster DNS does not respond", codes: []finding.Code{"ClusterDNSUnreachable"},
 		inject: func(t *testing.T, s shop) {
 			s.west.kubectl(t, "-n kube-system scale deployment coredns --replicas=0")
 			s.west.awaitNone(t, "-n kube-system get pods -l k8s-app=kube-dns")
