@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/smalldisk"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // restarted is a source on a directory with user and order, started for the
@@ -104,6 +105,8 @@ func TestBackupOnFullDisk(t *testing.T) {
 	write(t, dir, "user.yaml", docs(serviceYAML("user"), sliceYAML("user", 1)))
 	first := startWithBackup(t, dir, keep)
 	first.until("user.production=1")
+	wait.For(t, func(try wait.Try) { require.FileExists(try, filepath.Join(keep, "user.yaml")) }) // it is written in the background
+
 	smalldisk.Fill(t, disk)
 	comments := strings.Repeat("# more than the blocks of the backup can hold\n", 2000)
 	write(t, dir, "user.yaml", docs(serviceYAML("user")+comments, sliceYAML("user", 2)))
