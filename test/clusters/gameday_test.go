@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -279,15 +278,11 @@ type clientID struct {
 	kind   string
 }
 
-// record injects the fault, and repairs it.
-func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
-	var once sync.Once
-	repair := func() {
-		if row.repair != nil {
-			once.Do(func() { row.repair(t, s) })
-		}
+// runFault injects the fault, and repairs it. The recording has no replies yet.
+func (row *gameDayRow) runFault(t *testing.T, s shop) recording {
+	if row.repair != nil {
+		defer row.repair(t, s) // after a failure, the next rows need it too
 	}
-	defer repair() // after a failure, the next rows need it too
 
 	rec := recording{began: time.Now(), replies: map[clientID][]reply{}}
 	row.inject(t, s)
@@ -302,8 +297,12 @@ func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
 		rec.addStatus(t.Context(), s)
 	}
 	<-timedOut
-	repair()
+	return rec
+}
 
+// record runs the fault, and collects what the clients got.
+func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
+	rec := row.runFault(t, s)
 	for _, r := range clients.replies(t, rec.began.Add(-lastingErrors)) {
 		id, result := parseClient(t, r.from)
 		if id.column > len(gameDayColumns) {
