@@ -87,7 +87,7 @@ func TestUninstallSteps(t *testing.T) {
 		forwarder = "isthmus/isthmus-dns-forwarder"
 		patch     = `-n isthmus patch deployment isthmus-dns-forwarder --type json -p '[{"op": "add"`
 		shared    = "never from a file that other clusters share"
-		template  = "helm template isthmus CHART -n isthmus -f VALUES --set cluster=west | kubectl --context admin delete"
+		template  = "helm template isthmus CHART -n isthmus --kube-version v1.37 -f VALUES --set cluster=west | kubectl --context admin delete"
 	)
 	for name, tt := range map[string]struct {
 		metadata, deployment string
@@ -196,6 +196,19 @@ func TestUninstallStepsWithFreeText(t *testing.T) {
 		require.NoError(t, f.printUninstallSteps())
 		require.Contains(t, out.String(), "helm uninstall RELEASE -n isthmus")
 		require.NotContains(t, out.String(), "marker")
+	}
+}
+
+func TestUninstallStepsKubeVersion(t *testing.T) {
+	for reported, want := range map[string]string{
+		"v1.34.1-eks-3025e55": "v1.34",
+		"v1.33.5-gke.1080000": "v1.33",
+		"v1.32.9+k3s1":        "v1.32",
+		"v1.34.1; marker":     "VERSION",
+	} {
+		c := foreignCluster(t, "namespace: isthmus, labels: {helm.sh/chart: isthmus-0.1.0}", "cluster: west")
+		c.Version = reported
+		require.Contains(t, c.deleteSteps("west")[0].commands[0], " --kube-version "+want+" -f VALUES ")
 	}
 }
 

@@ -1,10 +1,13 @@
 package install
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
 	"strings"
+
+	"golang.org/x/mod/semver"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 )
@@ -144,9 +147,10 @@ func (c *cluster) deleteSteps(name string) []manualStep {
 		if i.namespace != namespace {
 			set += ",namespace.create=false" // or kubectl would delete a namespace that other software may share
 		}
+		version := cmp.Or(semver.MajorMinor(c.Version), "VERSION") // the default of some builds of Helm is too old for the chart
 		objects = newStep("Delete the objects. CHART and VALUES are those that you have installed.",
-			fmt.Sprintf("helm template isthmus CHART -n %s -f VALUES --set %s | %s delete --ignore-not-found -f -",
-				i.namespace, set, c.kubectl()))
+			fmt.Sprintf("helm template isthmus CHART -n %s --kube-version %s -f VALUES --set %s | %s delete --ignore-not-found -f -",
+				i.namespace, version, set, c.kubectl()))
 	default:
 		return []manualStep{newStep("Delete the objects and their namespace. OVERLAY is the directory that you have applied.",
 			c.kubectl()+" delete -k OVERLAY")}
