@@ -121,6 +121,13 @@ func checkMessage(msg []byte) error {
 	return skipValue(decoder(msg[1:]))
 }
 
+// pushPullHeader precedes the members' entries in a push/pull, as in memberlist's net.go.
+type pushPullHeader struct {
+	Nodes        int
+	UserStateLen int
+	Join         bool
+}
+
 // checkStream validates a message on a stream: a push/pull or, in reply to ours, an error.
 func checkStream(msg []byte, isReply bool) error {
 	if len(msg) == 0 {
@@ -135,10 +142,7 @@ func checkStream(msg []byte, isReply bool) error {
 		return errType
 	}
 
-	var header struct { // pushPullHeader in net.go
-		Nodes, UserStateLen int
-		Join                bool
-	}
+	var header pushPullHeader
 	if err := d.Decode(&header); err != nil {
 		return errEncoding
 	}

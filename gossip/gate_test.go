@@ -96,12 +96,6 @@ func TestSplitPacket(t *testing.T) {
 	}
 }
 
-type pushPullHeader struct {
-	Nodes        int
-	UserStateLen int
-	Join         bool
-}
-
 // pushPull is a push/pull with a header and some members.
 func pushPull(t testing.TB, h pushPullHeader, members int) []byte {
 	t.Helper()

@@ -99,12 +99,23 @@ func (p *Pool) tryLost(context.Context) time.Duration {
 		n = lostPerRoundIsolated
 	}
 
-	var targets []string
+	var wg sync.WaitGroup
 	for _, peer := range p.roster.sampleLost(n) {
-		targets = append(targets, peer.Name+"/"+peer.Addr) // memberlist's form of a named address
+		wg.Go(func() { p.rejoin(peer) })
 	}
-	p.joinAll(targets)
+	wg.Wait()
 	return rejoinInterval
+}
+
+// rejoin joins through a lost member, and does so again if that member has answered but still counts as dead.
+//
+// A hostile report can overflow a member's incarnation to 0 (irrefutable.go). memberlist takes such a member for dead,
+// and may forget it within seconds. The second exchange tells the member before that, so that it raises its incarnation.
+func (p *Pool) rejoin(peer Peer) {
+	target := peer.Name + "/" + peer.Addr // memberlist's form of a named address
+	if p.join(target) == nil && p.roster.isLost(peer.Name) {
+		_ = p.join(target) // the next round tries again
+	}
 }
 
 // Findings returns a problem for `isthmus status` for each seed that is unreachable at all of its addresses, sorted by

@@ -49,6 +49,14 @@ func (r *roster) forgetLocked(name string) {
 	r.markChangedLocked()
 }
 
+// isLost reports whether a member is lost, even if it is revived.
+func (r *roster) isLost(name string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, ok := r.lost[name]
+	return ok
+}
+
 // markSeen records a packet from a member. It returns true if that revives a member that was declared dead.
 func (r *roster) markSeen(name string) (revived bool) {
 	r.mu.Lock()

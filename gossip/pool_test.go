@@ -28,13 +28,19 @@ func clusters(t *testing.T, net *network, n int) []*node {
 	t.Helper()
 	var nodes []*node
 	for i := range n {
-		nodes = append(nodes, net.start(t, Config{
-			Name:      fmt.Sprintf("w0.c%d", i+1),
-			Advertise: fmt.Sprintf("10.0.0.%d:7946", i+1),
-			Join:      []string{firstAddr},
-		}))
+		nodes = append(nodes, startCluster(t, net, i+1))
 	}
 	return nodes
+}
+
+// startCluster starts the only watcher of a cluster. The one with the number 1 is the seed.
+func startCluster(t *testing.T, net *network, number int) *node {
+	t.Helper()
+	return net.start(t, Config{
+		Name:      fmt.Sprintf("w0.c%d", number),
+		Advertise: fmt.Sprintf("10.0.0.%d:7946", number),
+		Join:      []string{firstAddr},
+	})
 }
 
 func stopAll(nodes []*node) {

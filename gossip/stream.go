@@ -52,9 +52,16 @@ func (s *stream) Close() error {
 
 // Write sends a whole message.
 func (s *stream) Write(msg []byte) (int, error) {
-	length := binary.BigEndian.AppendUint32(nil, uint32(len(msg)))
-	n, err := s.Conn.Write(slices.Concat(length, msg))
-	return max(0, n-lengthSize), err
+	filtered, err := withoutIrrefutable(msg)
+	if err != nil {
+		return 0, err
+	}
+
+	length := binary.BigEndian.AppendUint32(nil, uint32(len(filtered)))
+	if _, err := s.Conn.Write(slices.Concat(length, filtered)); err != nil {
+		return 0, err
+	}
+	return len(msg), nil
 }
 
 // Read reads from the message that passed the gate.
