@@ -9,8 +9,9 @@ import (
 )
 
 // A member refutes a report of its death by raising its incarnation, a counter of 32 bits, above that of the report. It
-// cannot refute one with the highest incarnation, which a hostile member can send. Such a report ends when all members
-// have forgotten it. They do so at different times, so they must not learn it again from each other's push/pulls.
+// cannot refute one with the highest incarnation, which a hostile member can send: the counter overflows to 0. Such a
+// report ends when all members have forgotten it. They do so at different times, so they must not learn it again from
+// each other's push/pulls.
 
 // pushPullEntry is part of a member's entry in a push/pull: pushNodeState in memberlist's net.go.
 type pushPullEntry struct {
@@ -51,6 +52,7 @@ func withoutIrrefutable(msg []byte) ([]byte, error) {
 		return msg, nil
 	}
 
+	// Nothing follows the entries, because our delegate has no state.
 	header.Nodes = len(kept)
 	filtered := bytes.NewBuffer([]byte{typePushPull})
 	if err := codec.NewEncoder(filtered, &codec.MsgpackHandle{}).Encode(header); err != nil {

@@ -3,6 +3,7 @@ package gossip
 import (
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -43,9 +44,10 @@ func TestWithoutIrrefutable(t *testing.T) {
 // TestIrrefutableReportEnds: a small pool forgets the accused member before it can tell it, and a large one could pass
 // the report around forever.
 func TestIrrefutableReportEnds(t *testing.T) {
-	sizes := []int{2, 3, 4, 12, 30}
-	if testing.Short() {
-		sizes = []int{2, 12}
+	sizes := slices.Repeat([]int{2}, 10) // every other pair would recover by chance
+	sizes = append(sizes, 3, 4, 12)
+	if !testing.Short() {
+		sizes = append(sizes, 30)
 	}
 	for _, size := range sizes {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {

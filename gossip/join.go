@@ -107,9 +107,10 @@ func (p *Pool) tryLost(context.Context) time.Duration {
 	return rejoinInterval
 }
 
-// rejoin joins through a lost member, and does so again if that member has answered but still counts as dead.
+// rejoin joins through a lost member, and does so again if that member has answered but still counts as dead: it
+// learns of its death only after it has replied.
 //
-// A hostile report can overflow a member's incarnation to 0 (irrefutable.go). memberlist takes such a member for dead,
+// A hostile report can also overflow a member's incarnation to 0 (irrefutable.go). memberlist takes such a member for dead,
 // and may forget it within seconds. The second exchange tells the member before that, so that it raises its incarnation.
 func (p *Pool) rejoin(peer Peer) {
 	target := peer.Name + "/" + peer.Addr // memberlist's form of a named address

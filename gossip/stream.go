@@ -50,7 +50,7 @@ func (s *stream) Close() error {
 	return s.Conn.Close()
 }
 
-// Write sends a whole message.
+// Write sends a message in one piece, without the reports that no member could refute.
 func (s *stream) Write(msg []byte) (int, error) {
 	filtered, err := withoutIrrefutable(msg)
 	if err != nil {
