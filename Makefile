@@ -58,9 +58,13 @@ $(BIN) $(DEMO):
 # half of the first build.
 $(DEMO): TAGS := -tags demo
 
-# Without optimization and debug information, and with one thread for each package, the first build takes a third less time.
-# If bin/isthmus exists, reusing its cached packages is faster.
-demo: DEMO_GCFLAGS := $(if $(wildcard $(BIN)),,-gcflags='all=-N -l -c=1 -dwarf=false')
+# Without optimization and debug information, the first build takes a third less time. If bin/isthmus exists, reusing its cached packages
+# is faster. One thread for each package costs the least, but the first package and the last ones would leave the other cores idle.
+UNOPTIMIZED := -N -l -dwarf=false
+COMPILED_ALONE := runtime ./internal/watcher ./internal/cli/demo ./cmd/isthmus
+ifeq ($(wildcard $(BIN)),)
+demo: DEMO_GCFLAGS := -gcflags='all=$(UNOPTIMIZED) -c=1' $(foreach package,$(COMPILED_ALONE),-gcflags='$(package)=$(UNOPTIMIZED)')
+endif
 
 # The directory has the demo's keys, so a new one is a link that leads out of the clone.
 demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
