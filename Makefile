@@ -58,10 +58,13 @@ $(BIN) $(DEMO):
 # half of the first build.
 $(DEMO): TAGS := -tags demo
 
-# Without optimization and debug information, the first build takes a third less time. If bin/isthmus exists, reusing its cached packages
-# is faster. One thread for each package costs the least, but the first package and the last ones would leave the other cores idle.
+# Without optimization and debug information, the first build takes a third less time.
 UNOPTIMIZED := -N -l -dwarf=false
+
+# The compiler needs the least processor time with one thread (-c=1). These packages get all cores, which would otherwise be idle.
 COMPILED_ALONE := runtime ./internal/watcher ./internal/cli/demo ./cmd/isthmus
+
+# If bin/isthmus exists, reusing its cached packages is faster.
 ifeq ($(wildcard $(BIN)),)
 demo: DEMO_GCFLAGS := -gcflags='all=$(UNOPTIMIZED) -c=1' $(foreach package,$(COMPILED_ALONE),-gcflags='$(package)=$(UNOPTIMIZED)')
 endif
