@@ -21,7 +21,7 @@ type GatewayStates struct {
 	Hosts map[string]GatewayHosts
 	// Verdicts has the watcher's conclusions about each cluster as a whole, such as that all its load balancers are
 	// down. A verdict also lists the failed ports that do not fit into Clusters. Older watchers send no verdicts.
-	Verdicts map[string]*pathhealth.Verdict
+	Verdicts map[string]*pathhealth.ClusterVerdict
 
 	// Virtual has the virtual IPs of services. It is nil until the watcher knows them.
 	Virtual map[Key][]netip.Addr
@@ -97,7 +97,7 @@ func (g *GatewayStates) Equal(o *GatewayStates) bool {
 	}
 	return g.Preliminary == o.Preliminary &&
 		g.SameAddresses(o) &&
-		maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.Verdict).Equal) &&
+		maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.ClusterVerdict).Equal) &&
 		maps.EqualFunc(g.Clusters, o.Clusters, immutable.Equal[map[GatewayAddress]GatewayState])
 }
 

@@ -61,13 +61,13 @@ func (d *Decider) trafficOf(e *discovery.Entry, q Question) (*tunnelTraffic, err
 		query.Rule, query.RuleBy = d.RequestRules().Find(string(e.Key), request)
 	}
 
-	verdict := world.Decide(query)
-	if !verdict.UsesTunnel() {
+	ranking := world.Decide(query)
+	if !ranking.UsesTunnel() {
 		return nil, nil
 	}
 	lacksPort := func(b serving.Backend) bool { return b.Obstacle == serving.NoPort }
-	dependsOnPort := len(queries) > 1 || slices.ContainsFunc(verdict.Backends, lacksPort)
-	return &tunnelTraffic{query: query, backends: verdict.Clusters(), dependsOnPort: dependsOnPort}, nil
+	dependsOnPort := len(queries) > 1 || slices.ContainsFunc(ranking.Backends, lacksPort)
+	return &tunnelTraffic{query: query, backends: ranking.Clusters(), dependsOnPort: dependsOnPort}, nil
 }
 
 // choosePort returns the query for a port number, or for the main port if the question names none.

@@ -14,7 +14,7 @@ import (
 type clusterHealth struct {
 	states    map[discovery.GatewayAddress]discovery.GatewayState // the results of the checks, as received
 	addresses map[discovery.GatewayAddress]addressHealth
-	verdict   *pathhealth.Verdict // the watcher's conclusion about the whole cluster; may be nil
+	verdict   *pathhealth.ClusterVerdict // the watcher's conclusion about the whole cluster; may be nil
 	// nearest is the lowest round-trip time of all addresses.
 	nearest     time.Duration
 	nearestBand locality.Band

@@ -24,7 +24,7 @@ type groupSnapshot struct {
 
 	// What agents get.
 	states  map[discovery.GatewayAddress]discovery.GatewayState
-	verdict *pathhealth.Verdict // the health of the cluster as a whole, by kind of gateway
+	verdict *pathhealth.ClusterVerdict // the health of the cluster as a whole, by kind of gateway
 
 	coverage pathhealth.Coverage
 	// condemned is the state that all condemned targets share. It is nil if there are none.
@@ -95,7 +95,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	areAllNamesKnown := len(s.hosts) == len(g.hosts) // each name has addresses, or is known to be deleted
 	s.isDecided = g.isDecided() && areAllNamesKnown
 
-	s.verdict = new(judgement.Verdict)
+	s.verdict = new(judgement.ClusterVerdict)
 	s.verdict.IsPartial = g.exceedsCheckQuota()
 	s.verdict.IsFirstRound = g.isInFirstRound(s)
 	s.setStates(gateways, g.checkQuota)

@@ -35,7 +35,7 @@ func (s *Snapshot) find(t Target) *State {
 
 // Verdict returns the health of a cluster's paths (its gateways by kind and IP family), or nil if none is published.
 // The coverage says how many targets are left out, and how late a failure is noticed.
-func (s *Snapshot) Verdict(cluster string) (*pathhealth.Verdict, pathhealth.Coverage) {
+func (s *Snapshot) Verdict(cluster string) (*pathhealth.ClusterVerdict, pathhealth.Coverage) {
 	g := s.group(cluster)
 	return g.verdict, g.coverage
 }

@@ -18,7 +18,7 @@ import (
 // connections says nothing about others: a node does so for a service without Pods.
 func (s *Snapshot) States() *discovery.GatewayStates {
 	all := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{})
-	all.Verdicts = make(map[string]*pathhealth.Verdict, len(s.groups))
+	all.Verdicts = make(map[string]*pathhealth.ClusterVerdict, len(s.groups))
 	for name, g := range s.groups {
 		all.Verdicts[name] = g.verdict
 		if len(g.states) > 0 {

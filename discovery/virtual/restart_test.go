@@ -14,15 +14,15 @@ import (
 
 func TestRestartAfterFailover(t *testing.T) {
 	const toEast, toNorth = "web 192.0.2.1:30080", "web 192.0.2.2:30080"
-	undecided := pathhealth.Verdict{Cluster: pathhealth.Undecided}
+	undecided := pathhealth.ClusterVerdict{Cluster: pathhealth.Undecided}
 	for name, tt := range map[string]struct {
-		east       pathhealth.Verdict
+		east       pathhealth.ClusterVerdict
 		northPort  int32 // in the existing slice
 		down, want string
 	}{
 		"no sign of life yet": {east: undecided, northPort: 30080, want: toNorth},
-		"first round":         {east: pathhealth.Verdict{Cluster: pathhealth.Up, IsFirstRound: true}, northPort: 30080, want: toNorth},
-		"east is back":        {east: pathhealth.Verdict{Cluster: pathhealth.Up}, northPort: 30080, want: unsplit},
+		"first round":         {east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up, IsFirstRound: true}, northPort: 30080, want: toNorth},
+		"east is back":        {east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up}, northPort: 30080, want: unsplit},
 		"north fails":         {east: undecided, northPort: 30080, down: "192.0.2.2", want: toEast},
 		"outdated port":       {east: undecided, northPort: 30099, want: unsplit},
 	} {
@@ -42,7 +42,7 @@ func TestRestartAfterFailover(t *testing.T) {
 				}}
 			}
 			w.check(tt.down)
-			w.Gateways.Verdicts = map[string]*pathhealth.Verdict{"east": &tt.east}
+			w.Gateways.Verdicts = map[string]*pathhealth.ClusterVerdict{"east": &tt.east}
 			require.Equal(t, tt.want, w.settle())
 
 			if name == "first round" {

@@ -29,9 +29,9 @@ func newPlacement() placement {
 	return placement{obstacles: map[string]serving.Obstacle{}, ready: map[string]uint32{}, total: map[string]uint32{}}
 }
 
-func (p *placement) add(v *serving.Verdict) {
-	p.serving = slices.Compact(slices.Sorted(slices.Values(append(p.serving, v.ServedBy()...))))
-	for _, b := range v.Clusters() {
+func (p *placement) add(ranking *serving.Ranking) {
+	p.serving = slices.Compact(slices.Sorted(slices.Values(append(p.serving, ranking.ServedBy()...))))
+	for _, b := range ranking.Clusters() {
 		p.obstacles[b.Cluster] = cmp.Or(p.obstacles[b.Cluster], b.Obstacle)
 		p.ready[b.Cluster] = max(p.ready[b.Cluster], b.Ready)
 		if b.Export != nil {

@@ -39,10 +39,10 @@ func (r *round) routePorts(svc *corev1.Service, q request) []routedPort {
 		}
 		for _, number := range numbers {
 			query.Port = serving.Port{Number: number, Protocol: p.Protocol}
-			verdict := serving.World{Source: r.Decider}.Decide(query)
-			if p.Exported == 0 || verdict.BestRank() < p.rank {
+			ranking := serving.World{Source: r.Decider}.Decide(query)
+			if p.Exported == 0 || ranking.BestRank() < p.rank {
 				p.Exported = number
-				p.rank = verdict.BestRank()
+				p.rank = ranking.BestRank()
 			}
 		}
 		for _, l := range r.ips.Ports[q.key] {

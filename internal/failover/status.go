@@ -92,12 +92,12 @@ func (r *round) isAwaited(service discovery.Key) bool {
 	return e != nil && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.IsAwaited() })
 }
 
-// findServers returns who serves any of the ports, and the ports that are not served. It adds each verdict to a placement.
+// findServers returns who serves any of the ports, and the ports that are not served. It adds each ranking to a placement.
 func findServers(world serving.World, ports []serving.Query, p *placement) (byOwnPods bool, viaTunnel, unserved []string) {
 	for _, q := range ports {
-		verdict := world.Decide(q)
-		p.add(&verdict)
-		for _, b := range verdict.Backends {
+		ranking := world.Decide(q)
+		p.add(&ranking)
+		for _, b := range ranking.Backends {
 			switch {
 			case !b.Serves():
 			case b.Direct:
@@ -106,7 +106,7 @@ func findServers(world serving.World, ports []serving.Query, p *placement) (byOw
 				viaTunnel = append(viaTunnel, b.Cluster)
 			}
 		}
-		if len(verdict.ServedBy()) == 0 {
+		if len(ranking.ServedBy()) == 0 {
 			unserved = append(unserved, q.Port.String())
 		}
 	}
@@ -130,8 +130,8 @@ func (r *round) findStandby(world serving.World, name serving.Name, ports []serv
 	}
 	for _, q := range ports {
 		q.Clients, q.Without = clients, []string{r.Cluster}
-		verdict := world.Decide(q)
-		for _, b := range verdict.Clusters() {
+		ranking := world.Decide(q)
+		for _, b := range ranking.Clusters() {
 			switch {
 			case b.Cluster == r.Cluster || s.isObstructed(b.Cluster):
 			case b.Obstacle == serving.Drained: // weight 0 is how a passive standby is written

@@ -277,7 +277,7 @@ func (c *failoverCheck) clientsOf(name serving.Name) []access.Client {
 	all := []access.Client{{Cluster: c.local, Namespace: namespace}}
 	for _, row := range c.known {
 		client := access.Client{Cluster: row.Cluster, Namespace: row.Namespace, ServiceAccount: row.ServiceAccount}
-		isAdmitted := row.Service == string(name.Service) && row.Cluster == c.local && access.Verdict{Outcome: row.Verdict}.Admits()
+		isAdmitted := row.Service == string(name.Service) && row.Cluster == c.local && access.Decision{Outcome: row.Verdict}.Admits()
 		if isAdmitted && client.Namespace != "" && !slices.Contains(all, client) {
 			all = append(all, client)
 		}

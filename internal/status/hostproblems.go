@@ -46,7 +46,7 @@ func (f *findings) checkHosts() {
 	f.Hosts = len(view.Hosts)
 	var unavailable hostGroup
 	var moved, static []string
-	var served []*steer.Verdict
+	var served []*steer.Decision
 	for _, name := range slices.Sorted(maps.Keys(view.Hosts)) {
 		switch v := view.Hosts[name]; {
 		case view.Settings.IsStatic(name):
@@ -85,27 +85,27 @@ func (f *findings) checkHosts() {
 	f.checkRemoteHosts(view)
 }
 
-func describeMove(name string, v *steer.Verdict) string {
-	isForwarded := slices.ContainsFunc(v.Backends, func(b steer.Backend) bool { return b.IsSelected && b.Obstacle == serving.Forwarded })
+func describeMove(name string, d *steer.Decision) string {
+	isForwarded := slices.ContainsFunc(d.Backends, func(b steer.Backend) bool { return b.IsSelected && b.Obstacle == serving.Forwarded })
 	if isForwarded {
-		return fmt.Sprintf("%s (forwarded by %s)", name, finding.JoinFirst(v.Selected()))
+		return fmt.Sprintf("%s (forwarded by %s)", name, finding.JoinFirst(d.Selected()))
 	}
-	return fmt.Sprintf("%s (to %s)", name, finding.JoinFirst(v.Selected()))
+	return fmt.Sprintf("%s (to %s)", name, finding.JoinFirst(d.Selected()))
 }
 
 // findPreferred returns the first cluster with the best priority.
-func findPreferred(v *steer.Verdict) *steer.Backend {
-	best := &v.Backends[0]
-	for i := range v.Backends {
-		if v.Backends[i].Priority < best.Priority {
-			best = &v.Backends[i]
+func findPreferred(d *steer.Decision) *steer.Backend {
+	best := &d.Backends[0]
+	for i := range d.Backends {
+		if d.Backends[i].Priority < best.Priority {
+			best = &d.Backends[i]
 		}
 	}
 	return best
 }
 
 // checkHostClusters reports the faults of single clusters, for hosts that are served.
-func (f *findings) checkHostClusters(served []*steer.Verdict) {
+func (f *findings) checkHostClusters(served []*steer.Decision) {
 	var broken, invalid, untrusted, shared, dead, unadmitted hostGroup
 	for _, v := range served {
 		selected := slices.IndexFunc(v.Backends, func(b steer.Backend) bool { return b.IsSelected })
@@ -157,7 +157,7 @@ func (f *findings) checkHostClusters(served []*steer.Verdict) {
 }
 
 // checkIdleBackends notes the backend Services that have no ready Pod anywhere, for hosts that are otherwise served.
-func (f *findings) checkIdleBackends(served []*steer.Verdict) {
+func (f *findings) checkIdleBackends(served []*steer.Decision) {
 	var names []string
 	for _, v := range served {
 		for _, service := range v.Idle {

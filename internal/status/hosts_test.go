@@ -239,7 +239,7 @@ func TestNameThatIsNoHost(t *testing.T) {
 }
 
 func TestSearchHosts(t *testing.T) {
-	view := hostView{&steer.State{Hosts: map[string]*steer.Verdict{
+	view := hostView{&steer.State{Hosts: map[string]*steer.Decision{
 		"shop.example.com": {Backends: []steer.Backend{{HostExport: discovery.HostExport{Cluster: "west"}}}},
 		"cart.example.com": {Backends: []steer.Backend{{HostExport: discovery.HostExport{Cluster: "east"}}}},
 	}}}

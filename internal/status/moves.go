@@ -78,8 +78,8 @@ func canLeaveOwnPods(w *impact.World, name serving.Name, drained []string) bool 
 	uses, _ := w.Uses(name)
 	return !slices.ContainsFunc(uses, func(q serving.Query) bool {
 		q.Without = drained
-		verdict := w.Decide(q)
-		return len(verdict.ServedBy()) == 0
+		ranking := w.Decide(q)
+		return len(ranking.ServedBy()) == 0
 	})
 }
 

@@ -59,8 +59,8 @@ func usableClusters(w *impact.World, p *measured.Port) (usable []string) {
 	if w.Source == nil {
 		return nil
 	}
-	verdict := w.Decide(serving.Query{Name: impact.GlobalName(p.Service), Port: serving.Port{Number: p.Number, Protocol: discovery.TCP}})
-	for _, b := range verdict.Backends {
+	ranking := w.Decide(serving.Query{Name: impact.GlobalName(p.Service), Port: serving.Port{Number: p.Number, Protocol: discovery.TCP}})
+	for _, b := range ranking.Backends {
 		if b.Obstacle.Works() {
 			usable = append(usable, b.Cluster)
 		}

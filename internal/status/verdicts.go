@@ -115,14 +115,14 @@ func (f *findings) checkHeldServices() {
 }
 
 // listVerdicts lists what the checks of single gateways do not show.
-func (s *State) listVerdicts() (all []api.Verdict) {
+func (s *State) listVerdicts() (all []api.VerdictRow) {
 	for _, c := range *s.Table.Records() {
 		verdict, _ := s.Checks.Verdict(c.Name)
 		if verdict == nil {
 			continue
 		}
 		addDown := func(path, namespace string, evidence pathhealth.Evidence) {
-			all = append(all, api.Verdict{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: evidence.Failure()})
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: evidence.Failure()})
 		}
 
 		for path, p := range verdict.Paths {
@@ -137,13 +137,13 @@ func (s *State) listVerdicts() (all []api.Verdict) {
 		case pathhealth.Down:
 			addDown("endpoints", "", pathhealth.ByEndpoints)
 		case pathhealth.Up:
-			all = append(all, api.Verdict{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
 		case pathhealth.Silent, pathhealth.Undecided:
-			all = append(all, api.Verdict{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: "none replies to this watcher"})
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: "none replies to this watcher"})
 		}
 	}
 
-	slices.SortFunc(all, func(x, y api.Verdict) int {
+	slices.SortFunc(all, func(x, y api.VerdictRow) int {
 		return cmp.Or(cmp.Compare(x.Cluster, y.Cluster), cmp.Compare(x.Path, y.Path))
 	})
 	return all

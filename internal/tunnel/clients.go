@@ -83,18 +83,18 @@ var countedOutcomes = []string{access.Allowed, access.Audited, access.Denied, ac
 
 // Decided implements proxy.Recorder. Only members get these verdicts, and only for services that exist, which bounds the labels.
 func (r recorder) Decided(c accesslog.Connection) {
-	if !slices.Contains(countedOutcomes, c.Verdict.Outcome) {
+	if !slices.Contains(countedOutcomes, c.Decision.Outcome) {
 		return
 	}
 	unidentified, waitedFor := c.Client.Causes()
 	r.usage.AddServedBy(accesslog.UsageKey{
 		Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Namespace: c.Client.Namespace,
-		ServiceAccount: c.Client.ServiceAccount, Unidentified: unidentified, Verdict: c.Verdict.Outcome,
-	}, c.Verdict.Reason, c.ServerCluster)
-	switch denied := c.Verdict.Outcome == access.Denied; {
+		ServiceAccount: c.Client.ServiceAccount, Unidentified: unidentified, Verdict: c.Decision.Outcome,
+	}, c.Decision.Reason, c.ServerCluster)
+	switch denied := c.Decision.Outcome == access.Denied; {
 	case denied && unidentified != "" && identityWaitFor(r.Table, c.Service, c.Client.Cluster, c.ServerCluster) > 0:
 		r.gaps.add(report.IdentityGap{Cluster: c.Client.Cluster, Cause: unidentified, Refused: true, Service: c.Service})
-	case waitedFor != "" && c.Verdict.Admits() && c.Client.Cluster != r.cluster: // the identifier reports local ones
+	case waitedFor != "" && c.Decision.Admits() && c.Client.Cluster != r.cluster: // the identifier reports local ones
 		r.gaps.add(report.IdentityGap{Cluster: c.Client.Cluster, Cause: waitedFor, Service: c.Service})
 	}
 }

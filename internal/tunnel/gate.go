@@ -74,14 +74,14 @@ func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error
 }
 
 // Authorize implements proxy.Authorizer.
-func (g gate) Authorize(c access.Client, to proxy.Target, probe bool) access.Verdict {
+func (g gate) Authorize(c access.Client, to proxy.Target, probe bool) access.Decision {
 	s, err := g.export(c.Cluster, to)
 	if err != nil {
-		return access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		return access.Decision{Outcome: access.Failed, Reason: err.Error()}
 	}
 	p := s.Policy(g.Viewer().Cluster)
 	if probe && p.IsVisibleTo(c.Cluster) {
-		return access.Verdict{Outcome: access.Allowed}
+		return access.Decision{Outcome: access.Allowed}
 	}
 	return p.Decide(c)
 }

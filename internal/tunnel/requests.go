@@ -43,8 +43,8 @@ func (r router) Rule(to proxy.Target, request *http.Request) *httprule.Rule {
 func (r router) Backends(to proxy.Target, rule *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
 	q := queryOf(to)
 	q.Rule, q.Scope = rule, scope
-	verdict := r.world().Rank(q)
-	for b := range verdict.InOrder(to.Client.Addr()) {
+	ranking := r.world().Rank(q)
+	for b := range ranking.InOrder(to.Client.Addr()) {
 		backend := requests.Backend{
 			Target: targetOf(b), Cluster: b.Cluster, Export: &export{r, b, to.Client}, Revision: b.Export.Service, Ready: int(b.Ready),
 			Rank: b.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),

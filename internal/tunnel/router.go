@@ -22,7 +22,7 @@ import (
 // maxClusters limits the clusters that one connection tries, and maxAddresses the addresses of each.
 const maxClusters, maxAddresses = 8, 3
 
-// router routes connections and requests by the verdicts of package serving.
+// router routes connections and requests by the rankings of package serving.
 type router struct {
 	answer.Source
 	decider *answer.Decider
@@ -64,17 +64,17 @@ func targetOf(b *serving.Backend) proxy.Target {
 
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
-	verdict := r.world().Rank(queryOf(to))
+	ranking := r.world().Rank(queryOf(to))
 	var tried []*serving.Backend
-	for b := range verdict.InOrder(client) {
+	for b := range ranking.InOrder(client) {
 		tried = append(tried, b)
 		if len(tried) == maxClusters {
 			break
 		}
 	}
 	isHeld := len(tried) > 0 && tried[len(tried)-1].Holds
-	for i := 0; i < len(verdict.Backends) && !isHeld; i++ { // the local cluster is tried however many remote ones come before it
-		b := &verdict.Backends[i]
+	for i := 0; i < len(ranking.Backends) && !isHeld; i++ { // the local cluster is tried however many remote ones come before it
+		b := &ranking.Backends[i]
 		if b.Path == route.Local && b.Obstacle.Rank() < serving.RankNever && !slices.Contains(tried, b) {
 			tried = append(tried, b)
 		}

@@ -1,4 +1,4 @@
-// Package access decides which clients may connect to a service, and records the verdicts.
+// Package access decides which clients may connect to a service, and records the decisions.
 //
 // Its inputs are the rules of isthmus.dev/clients and the identity for which a client's cluster vouches. It does not know how
 // clients are identified or how connections are carried.
@@ -161,34 +161,34 @@ const (
 	Failed  = "failed" // it reached no server for another reason
 )
 
-// Verdict is an outcome with its reason.
-type Verdict struct{ Outcome, Reason string }
+// Decision is an outcome with its reason.
+type Decision struct{ Outcome, Reason string }
 
 // Admits reports whether the client may connect.
-func (v Verdict) Admits() bool { return v.Outcome == Allowed || v.Outcome == Audited }
+func (d Decision) Admits() bool { return d.Outcome == Allowed || d.Outcome == Audited }
 
-// Decide returns the verdict for a client.
-func (p Policy) Decide(c Client) Verdict {
+// Decide returns the decision for a client.
+func (p Policy) Decide(c Client) Decision {
 	if len(p.Rules) == 0 {
-		return Verdict{Allowed, "all clusters are allowed"}
+		return Decision{Allowed, "all clusters are allowed"}
 	}
 	for _, rule := range p.Rules {
 		if r := split(rule); r.coversCluster(c.Cluster) && (r.Namespace == "" || r.Namespace == c.Namespace) &&
 			(r.ServiceAccount == "" || r.ServiceAccount == c.ServiceAccount) {
-			return Verdict{Allowed, "rule " + rule}
+			return Decision{Allowed, "rule " + rule}
 		}
 	}
 	if c.Cluster == p.Cluster && !p.CheckLocal {
-		return Verdict{Allowed, "local clients are exempt from a list of clusters"}
+		return Decision{Allowed, "local clients are exempt from a list of clusters"}
 	}
-	v := Verdict{Denied, "no rule matches " + c.String() + ": see isthmus.dev/clients on the Service"}
+	d := Decision{Denied, "no rule matches " + c.String() + ": see isthmus.dev/clients on the Service"}
 	if why := unidentifiedReasons[c.Unidentified]; why != "" && c.Namespace == "" && p.NeedsIdentity(c.Cluster) {
-		v.Reason = "the rules for " + c.Cluster + " need the client's identity, but " + why
+		d.Reason = "the rules for " + c.Cluster + " need the client's identity, but " + why
 	}
 	if p.Audit {
-		v.Outcome = Audited
+		d.Outcome = Audited
 	}
-	return v
+	return d
 }
 
 func (c Client) coversCluster(cluster string) bool {
@@ -215,7 +215,7 @@ func (p Policy) NamedClients(cluster string) (all []Client) {
 	return all
 }
 
-// NeedsIdentity reports whether the verdict for a client in a cluster depends on its namespace or service account.
+// NeedsIdentity reports whether the decision for a client in a cluster depends on its namespace or service account.
 func (p Policy) NeedsIdentity(cluster string) (needs bool) {
 	for _, rule := range p.Rules {
 		if r := split(rule); r.coversCluster(cluster) {

@@ -17,7 +17,7 @@ type Input struct {
 
 // Judgement is the result of Judge.
 type Judgement struct {
-	Verdict
+	ClusterVerdict
 	// LostAddresses have the time from which the silence of their ports is that of the whole address.
 	LostAddresses map[netip.Addr]time.Time
 	// Witnessed is that of Coverage.

@@ -97,7 +97,7 @@ func TestNewWatcherKeepsWhatWasDown(t *testing.T) {
 	} {
 		for _, heartbeat := range []Heartbeat{HeartbeatUnknown, HeartbeatStopped} {
 			got := Judge(Input{Observations: observe(words), Heartbeat: heartbeat})
-			got.Inherit(&Verdict{Endpoints: Down, Paths: map[Path]PathVerdict{{}: lost}})
+			got.Inherit(&ClusterVerdict{Endpoints: Down, Paths: map[Path]PathVerdict{{}: lost}})
 			require.Equal(t, Down, got.Endpoints, words)
 			require.Equal(t, lost, got.Paths[Path{}], words)
 		}

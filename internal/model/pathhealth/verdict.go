@@ -4,7 +4,7 @@
 //  2. The other addresses of its path. They decide for those that have not been checked since, or cannot be, as with UDP.
 //  3. Heartbeats, only where no check can tell.
 //
-// [Judge] turns that evidence into a [Verdict], which the watcher streams to its agents and tunnels. Package route applies it to each
+// [Judge] turns that evidence into a [ClusterVerdict], which the watcher streams to its agents and tunnels. Package route applies it to each
 // export. The package is pure, and knows neither the table nor how checks run.
 package pathhealth
 
@@ -67,8 +67,8 @@ type Port struct {
 	Check uint8
 }
 
-// Verdict is what a watcher has concluded about a remote cluster, beyond the states of single addresses. It is immutable.
-type Verdict struct {
+// ClusterVerdict is what a watcher has concluded about a remote cluster, beyond the states of single addresses. It is immutable.
+type ClusterVerdict struct {
 	Paths map[Path]PathVerdict
 	// Endpoints and Gossip are checked only on a shared network.
 	Endpoints, Gossip State
@@ -86,10 +86,10 @@ type Verdict struct {
 }
 
 // HasFailed reports whether a port without a state is down. v may be nil.
-func (v *Verdict) HasFailed(p Port) bool { return v != nil && (v.Failures[p] || v.Inherited[p]) }
+func (v *ClusterVerdict) HasFailed(p Port) bool { return v != nil && (v.Failures[p] || v.Inherited[p]) }
 
 // IsAnyDown reports whether the verdict takes out more than single addresses. v may be nil.
-func (v *Verdict) IsAnyDown() bool {
+func (v *ClusterVerdict) IsAnyDown() bool {
 	if v == nil {
 		return false
 	}
@@ -103,7 +103,7 @@ func (v *Verdict) IsAnyDown() bool {
 
 // Inherit keeps what an earlier verdict has found down, where this one cannot tell. A new watcher has seen nothing stop, and must
 // not bring it back. Call it before the verdict is shared. earlier may be nil.
-func (v *Verdict) Inherit(earlier *Verdict) {
+func (v *ClusterVerdict) Inherit(earlier *ClusterVerdict) {
 	if earlier == nil {
 		return
 	}
@@ -130,7 +130,7 @@ func (s State) after(earlier State) State {
 }
 
 // Equal reports whether two verdicts, which may be nil, say the same.
-func (v *Verdict) Equal(o *Verdict) bool {
+func (v *ClusterVerdict) Equal(o *ClusterVerdict) bool {
 	if v == o || v == nil || o == nil {
 		return v == o
 	}

@@ -253,11 +253,11 @@ func (l *lookup) findOwner(name string) (owner string, exists bool) {
 	return wildcard, l.exists(wildcard)
 }
 
-// findHost returns the verdict for the addresses of a name, or nil. Unlike in RFC 4592, a wildcard host also stands for names that
+// findHost returns the decision for the addresses of a name, or nil. Unlike in RFC 4592, a wildcard host also stands for names that
 // exist without addresses. Otherwise an ACME record or another tenant's host below such a name would take it offline.
 //
 // A host that only holds its name yields to a wildcard host of its own namespace, and to no other.
-func (l *lookup) findHost(name, owner string) *steer.Verdict {
+func (l *lookup) findHost(name, owner string) *steer.Decision {
 	if l.static.HasAddress(owner) {
 		return nil
 	}
@@ -279,19 +279,19 @@ func (l *lookup) findHost(name, owner string) *steer.Verdict {
 }
 
 // onlyHoldsName reports whether a host is kept for its namespace, but has lost its addresses in all clusters.
-func onlyHoldsName(host *steer.Verdict) bool {
+func onlyHoldsName(host *steer.Decision) bool {
 	return !slices.ContainsFunc(host.Backends, func(b steer.Backend) bool { return !b.IsHeld || len(b.Addresses)+len(b.Balancers) > 0 })
 }
 
-// host returns the verdict for a name, or nil. The administrator's own addresses come first.
-func (l *lookup) host(name string) *steer.Verdict {
+// host returns the decision for a name, or nil. The administrator's own addresses come first.
+func (l *lookup) host(name string) *steer.Decision {
 	if l.static.HasAddress(name) {
 		return nil
 	}
 	return l.state.Hosts[name]
 }
 
-func (l *lookup) addresses(host *steer.Verdict, qname string, qtype uint16) (records []dns.RR, _ Result) {
+func (l *lookup) addresses(host *steer.Decision, qname string, qtype uint16) (records []dns.RR, _ Result) {
 	addresses, ok := host.Pick(l.place, qtype == dns.TypeAAAA, rand.Uint64())
 	switch {
 	case !ok:

@@ -27,7 +27,7 @@ func withTLS(h *discovery.Host) {
 
 func unready(h *discovery.Host) { h.Unready = "web" }
 
-func (w *world) verdict() *steer.Verdict { return w.steerer.State().Hosts[shop] }
+func (w *world) decision() *steer.Decision { return w.steerer.State().Hosts[shop] }
 
 func TestVisitorsLeaveAFaultyCluster(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -51,12 +51,12 @@ func TestVisitorsLeaveAFaultyCluster(t *testing.T) {
 				w.listen(west, replies(http.StatusNotFound))
 				w.publishShop()
 				w.requireA(shop, west, "without a path, only 5xx fails")
-				require.Equal(t, steer.OK, w.verdict().Condition())
+				require.Equal(t, steer.OK, w.decision().Condition())
 				test.fault(w)
 				w.wait(test.within)
 				w.requireA(shop, east)
-				require.Equal(t, test.obstacle, w.verdict().Backends[1].Obstacle)
-				require.Equal(t, test.condition, w.verdict().Condition())
+				require.Equal(t, test.obstacle, w.decision().Backends[1].Obstacle)
+				require.Equal(t, test.condition, w.decision().Condition())
 			})
 		})
 	}
@@ -121,7 +121,7 @@ func TestSilentClusterNeedsACertificate(t *testing.T) {
 			w.silence("west") // before the name server starts
 			w.publishShop(withTLS)
 			w.requireA(shop, test.want, test)
-			require.Equal(t, test.problem, w.verdict().Backends[1].CertificateProblem)
+			require.Equal(t, test.problem, w.decision().Backends[1].CertificateProblem)
 			w.kill(east)
 			w.wait(detection)
 			w.requireA(shop, west, "it is better than a dead one")
@@ -193,7 +193,7 @@ func TestRecovery(t *testing.T) {
 		}
 		answers = append(answers, w.watch(44*time.Second)...)
 		require.Equal(t, []string{west, east}, slices.Compact(answers), "one switch")
-		require.Equal(t, serving.Recovering, w.verdict().Backends[1].Obstacle)
+		require.Equal(t, serving.Recovering, w.decision().Backends[1].Obstacle)
 		require.Equal(t, []string{east, west}, w.watch(10*time.Second))
 
 		w.publish("west", host(shop, 0, west), unready)
@@ -214,7 +214,7 @@ func TestEveryClusterFails(t *testing.T) {
 		w.listen(east, replies(http.StatusNotFound))
 		w.publishShop(func(h *discovery.Host) { h.Check.Path = "/helthz" })
 		require.Equal(t, []string{west}, w.watch(time.Minute), "a mistyped path activates no standby")
-		require.Equal(t, steer.Unavailable, w.verdict().Condition())
+		require.Equal(t, steer.Unavailable, w.decision().Condition())
 		w.setCluster(discovery.Cluster{Name: "west", Drained: true})
 		w.wait(time.Second)
 		w.requireA(shop, east, "nor does it end a drain")
@@ -424,7 +424,7 @@ func TestPrimaryWithoutIPv4(t *testing.T) {
 		w.publish("east", host(shop, 1, east))
 		w.wait(detection)
 		w.requireA(shop, east)
-		require.Equal(t, serving.NoIPv4, w.verdict().Backends[1].Obstacle)
+		require.Equal(t, serving.NoIPv4, w.decision().Backends[1].Obstacle)
 	})
 }
 
@@ -477,10 +477,10 @@ func TestStandbyInDoubt(t *testing.T) {
 	// awaitDoubt makes east fail, and returns after its first failed check.
 	awaitDoubt := func(w *world) {
 		w.listen(east, replies(http.StatusBadGateway))
-		for w.verdict().Backends[0].Problem == "" {
+		for w.decision().Backends[0].Problem == "" {
 			w.wait(100 * time.Millisecond)
 		}
-		require.Equal(w.t, probe.Up, w.verdict().Backends[0].Status)
+		require.Equal(w.t, probe.Up, w.decision().Backends[0].Status)
 	}
 	t.Run("the primary is unready", func(t *testing.T) {
 		inWorld(t, func(w *world) {
@@ -499,7 +499,7 @@ func TestStandbyInDoubt(t *testing.T) {
 			w.publishShop()
 			w.wait(detection)
 			w.kill(west)
-			for w.verdict().Backends[2].Problem == "" {
+			for w.decision().Backends[2].Problem == "" {
 				w.wait(100 * time.Millisecond)
 			}
 			checks := 0
@@ -554,7 +554,7 @@ func TestAddressIsHeldWhenNameServerStarts(t *testing.T) {
 		w.publish("east", host(shop, 1, east))
 		w.wait(6 * time.Second)
 		w.requireA(shop, east)
-		require.Equal(t, serving.Released, w.verdict().Backends[1].Obstacle)
+		require.Equal(t, serving.Released, w.decision().Backends[1].Obstacle)
 	})
 }
 
@@ -581,8 +581,8 @@ func TestConditionAgreesWithCanServe(t *testing.T) {
 				w.wait(time.Minute)
 
 				w.requireA(shop, west)
-				require.Equal(t, test.want, w.verdict().Condition())
-				require.Equal(t, test.want != steer.Unavailable, w.verdict().Backends[0].CanServe())
+				require.Equal(t, test.want, w.decision().Condition())
+				require.Equal(t, test.want != steer.Unavailable, w.decision().Backends[0].CanServe())
 			})
 		})
 	}

@@ -56,7 +56,7 @@ type round struct {
 
 func (r *round) decide() *State {
 	state := &State{
-		Settings: r.settings, Hosts: make(map[string]*Verdict, len(r.entries)), IsStale: r.isStale, IsReady: true,
+		Settings: r.settings, Hosts: make(map[string]*Decision, len(r.entries)), IsStale: r.isStale, IsReady: true,
 		parents: r.parents, clusters: *r.clusters, isIncomplete: !r.isWhole || r.isStale,
 	}
 	if r.before != nil && r.before.Settings == r.settings {
@@ -66,7 +66,7 @@ func (r *round) decide() *State {
 	}
 	r.places, r.plans = state.Places, map[string][]*locality.Plan{}
 	for _, e := range r.entries {
-		var was *Verdict
+		var was *Decision
 		if r.before != nil {
 			was = r.before.Hosts[e.name]
 		}
@@ -84,27 +84,27 @@ func (r *round) wakeAt(at time.Time) {
 	}
 }
 
-func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
-	v := &Verdict{Zone: e.zone, Backends: make([]Backend, len(e.exports)), entry: e, evidence: r.evidence}
-	v.Idle = findIdle(e.exports)
+func (r *round) decideHost(e *entry, was *Decision) *Decision {
+	d := &Decision{Zone: e.zone, Backends: make([]Backend, len(e.exports)), entry: e, evidence: r.evidence}
+	d.Idle = findIdle(e.exports)
 	mayWait := r.now.Before(r.settleBy) && (was == nil || was.IsUndecided)
 	for i, export := range e.exports {
-		v.Backends[i].HostExport = export
-		v.Backends[i].Lacks = findLacking(export.Host, v.Idle)
-		v.Backends[i].incarnation = discovery.FindCluster(*r.clusters, export.Cluster).Incarnation()
-		r.trackAge(&v.Backends[i], was.lastResultOf(&v.Backends[i]))
+		d.Backends[i].HostExport = export
+		d.Backends[i].Lacks = findLacking(export.Host, d.Idle)
+		d.Backends[i].incarnation = discovery.FindCluster(*r.clusters, export.Cluster).Incarnation()
+		r.trackAge(&d.Backends[i], was.lastResultOf(&d.Backends[i]))
 	}
-	for i := range v.Backends {
-		b := &v.Backends[i]
+	for i := range d.Backends {
+		b := &d.Backends[i]
 		before := was.lastResultOf(b)
-		h := r.assess(v, b, before)
+		h := r.assess(d, b, before)
 		r.judge(b, &h, before)
-		v.IsUndecided = v.IsUndecided || mayWait && h.isUntried
+		d.IsUndecided = d.IsUndecided || mayWait && h.isUntried
 	}
 
-	anyHasIPv4 := slices.ContainsFunc(v.Backends, func(b Backend) bool { return len(b.V4) > 0 })
-	for i := range v.Backends {
-		b := &v.Backends[i]
+	anyHasIPv4 := slices.ContainsFunc(d.Backends, func(b Backend) bool { return len(b.V4) > 0 })
+	for i := range d.Backends {
+		b := &d.Backends[i]
 		if anyHasIPv4 && len(b.V4) == 0 && b.rank < rankNever {
 			if b.rank < rankNoIPv4 {
 				b.Obstacle = serving.NoIPv4
@@ -112,21 +112,21 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 			b.rank += rankNoIPv4
 		}
 	}
-	if v.IsUndecided {
+	if d.IsUndecided {
 		r.wakeAt(r.settleBy)
-		return v
+		return d
 	}
-	v.selected = selectBackends(v.Backends)
-	for _, b := range v.selected {
+	d.selected = selectBackends(d.Backends)
+	for _, b := range d.selected {
 		b.serve()
 	}
-	v.plans = r.plan(v.selected)
-	return v
+	d.plans = r.plan(d.selected)
+	return d
 }
 
-// lastResultOf returns a backend as an earlier verdict has it, or nil. A cluster inherits neither visitors nor failures with its name.
-func (v *Verdict) lastResultOf(b *Backend) *Backend {
-	was := v.backend(b.Cluster)
+// lastResultOf returns a backend as an earlier decision has it, or nil. A cluster inherits neither visitors nor failures with its name.
+func (d *Decision) lastResultOf(b *Backend) *Backend {
+	was := d.backend(b.Cluster)
 	if was == nil || was.incarnation.Contradicts(b.incarnation) {
 		return nil
 	}
@@ -162,8 +162,8 @@ func (r *round) hasErredBefore(b *Backend, all []sample) bool {
 }
 
 // assess returns the health of a host in one cluster, and describes it in b. was is its last result, or nil.
-func (r *round) assess(v *Verdict, b, was *Backend) health {
-	e := v.entry
+func (r *round) assess(d *Decision, b, was *Backend) health {
+	e := d.entry
 	found := r.sample(e.zone, b.HostExport)
 	own := healthOf(found)
 	b.isInDoubt = own.isInDoubt()
@@ -178,7 +178,7 @@ func (r *round) assess(v *Verdict, b, was *Backend) health {
 		r.reporter.add(b.HostExport, found.all)
 	}
 
-	r.correct(v, b, found.all)
+	r.correct(d, b, found.all)
 	h := healthOf(found)
 
 	b.V4 = h.choose(found.all, netip.Addr.Is4)

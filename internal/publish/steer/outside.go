@@ -131,16 +131,16 @@ func (t *testimony) isLost() bool { return t.isUnreached && t.wasReached }
 func (t *testimony) isSeen() bool { return t.isServed || t.isFailing || t.isErring || t.isLost() }
 
 // testify returns what the clusters that publish a host report about one of its addresses. No other member may move its visitors.
-func (e *evidence) testify(v *Verdict, b *Backend, id sighting.HostID, s *sample) (t testimony) {
+func (e *evidence) testify(d *Decision, b *Backend, id sighting.HostID, s *sample) (t testimony) {
 	isReachedByAny := false
-	for i := range v.Backends {
-		observer := v.Backends[i].Cluster
+	for i := range d.Backends {
+		observer := d.Backends[i].Cluster
 		if e.reports.of[observer] == nil {
 			continue
 		}
 
 		sight := e.reports.sightOf(observer, id, s)
-		isEarly := b.isNew() || v.Backends[i].isNew() // that the report does not list the host says nothing yet
+		isEarly := b.isNew() || d.Backends[i].isNew() // that the report does not list the host says nothing yet
 		t.isErring = t.isErring || sight == Erring
 		if observer == s.Cluster {
 			t.isServedInside = sight == Served && !isEarly
@@ -176,7 +176,7 @@ type blindCheck struct {
 }
 
 // correct replaces the states of samples by what the reports show, where they outweigh the check. It notes in b who sees its address.
-func (r *round) correct(v *Verdict, b *Backend, all []sample) {
+func (r *round) correct(d *Decision, b *Backend, all []sample) {
 	if len(r.reports.of)+len(r.wasBlind) == 0 {
 		return
 	}
@@ -184,7 +184,7 @@ func (r *round) correct(v *Verdict, b *Backend, all []sample) {
 
 	for i := range all {
 		s := &all[i]
-		t := r.testify(v, b, id, s)
+		t := r.testify(d, b, id, s)
 		isLocal := s.Cluster == r.local
 		passesHere := s.isUp()
 		hasFailed := s.Error != "" || s.isDown()
@@ -272,17 +272,17 @@ type View struct {
 }
 
 // Views returns who sees what of a host in one of its clusters: this process, and the fresh observers.
-func (v *Verdict) Views(b *Backend) (all []View) {
-	e := v.evidence
-	id := sighting.IDOf(v.entry.name)
+func (d *Decision) Views(b *Backend) (all []View) {
+	e := d.evidence
+	id := sighting.IDOf(d.entry.name)
 
-	found := e.sample(v.Zone, b.HostExport)
+	found := e.sample(d.Zone, b.HostExport)
 	for i := range found.all {
 		s := &found.all[i]
 		if sight := s.sight(); sight != unseen {
 			all = append(all, View{Observer: e.local, Key: s.Key, Sight: sight, Detail: s.Error})
 		}
-		for _, export := range v.entry.exports {
+		for _, export := range d.entry.exports {
 			if sight := e.reports.sightOf(export.Cluster, id, s); sight != unseen {
 				all = append(all, View{Observer: export.Cluster, Key: s.Key, Sight: sight})
 			}
@@ -308,14 +308,14 @@ func (s *sample) sight() Sight {
 
 // IsWatchedFromOutside reports whether a cluster's own name server would notice that only its load balancer fails: it is sent the
 // reports of another cluster that publishes the host, and that one reaches each address which visitors get.
-func (v *Verdict) IsWatchedFromOutside(b *Backend) bool {
-	if !v.exchangesReports(b) || b.Check.Port == 0 {
+func (d *Decision) IsWatchedFromOutside(b *Backend) bool {
+	if !d.exchangesReports(b) || b.Check.Port == 0 {
 		return false
 	}
 
 	watched := map[netip.Addr]bool{}
-	for _, view := range v.outsideViews(b) {
-		if view.Sight == Served && !v.evidence.reports.abstains(view.Observer, b.Cluster) {
+	for _, view := range d.outsideViews(b) {
+		if view.Sight == Served && !d.evidence.reports.abstains(view.Observer, b.Cluster) {
 			watched[view.Address.Addr()] = true
 		}
 	}
@@ -329,26 +329,26 @@ func (v *Verdict) IsWatchedFromOutside(b *Backend) bool {
 
 // IsOutOfReach reports that a cluster is connected, but that no other one which publishes the host gets through to its ingress. Its
 // own name server may then answer with it, and the others not, whether or not visitors get through.
-func (v *Verdict) IsOutOfReach(b *Backend) bool {
-	views := v.outsideViews(b)
+func (d *Decision) IsOutOfReach(b *Backend) bool {
+	views := d.outsideViews(b)
 	getsThrough := func(view View) bool { return view.Sight != Unreached && view.Sight != NeverReached }
-	return v.exchangesReports(b) && len(views) > 0 && !slices.ContainsFunc(views, getsThrough)
+	return d.exchangesReports(b) && len(views) > 0 && !slices.ContainsFunc(views, getsThrough)
 }
 
 // IsPublishedHere reports whether the local cluster publishes the host, so that the others heed what its checks find.
-func (v *Verdict) IsPublishedHere() bool { return v.entry.isPublishedBy(v.evidence.local) }
+func (d *Decision) IsPublishedHere() bool { return d.entry.isPublishedBy(d.evidence.local) }
 
-func (v *Verdict) exchangesReports(b *Backend) bool {
-	if cluster := discovery.FindCluster(*v.evidence.clusters, b.Cluster); cluster != nil && cluster.Private() {
+func (d *Decision) exchangesReports(b *Backend) bool {
+	if cluster := discovery.FindCluster(*d.evidence.clusters, b.Cluster); cluster != nil && cluster.Private() {
 		return false
 	}
-	return b.Cluster == v.evidence.local || v.evidence.reports.of[b.Cluster] != nil
+	return b.Cluster == d.evidence.local || d.evidence.reports.of[b.Cluster] != nil
 }
 
 // outsideViews returns those of the other clusters that publish the host.
-func (v *Verdict) outsideViews(b *Backend) []View {
-	return slices.DeleteFunc(v.Views(b), func(view View) bool {
-		return view.Observer == b.Cluster || !v.entry.isPublishedBy(view.Observer)
+func (d *Decision) outsideViews(b *Backend) []View {
+	return slices.DeleteFunc(d.Views(b), func(view View) bool {
+		return view.Observer == b.Cluster || !d.entry.isPublishedBy(view.Observer)
 	})
 }
 

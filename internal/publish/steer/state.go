@@ -15,7 +15,7 @@ import (
 // State is the decision for all hosts at one time. It is immutable.
 type State struct {
 	Settings *publish.Settings
-	Hosts    map[string]*Verdict // by name
+	Hosts    map[string]*Decision // by name
 	Places   *Places
 	// IsReady reports that the hosts from the start of the process are decided.
 	IsReady bool
@@ -30,8 +30,8 @@ type State struct {
 // HasHostBelow reports whether a name exists because of a longer one.
 func (s *State) HasHostBelow(name string) bool { return s.parents[name] }
 
-// Verdict is the decision for one host.
-type Verdict struct {
+// Decision is the decision for one host.
+type Decision struct {
 	Zone     *publish.Zone
 	Backends []Backend // by cluster
 	// Idle are the backend Services that have no ready Pod in any cluster.
@@ -96,7 +96,7 @@ func (b *Backend) CanServe() bool { return b.rank < rankSilent }
 // HasUnknownCA reports that the certificate's only known fault is a CA that this process does not trust. Visitors may trust it.
 func (b *Backend) HasUnknownCA() bool { return b.CertificateProblem == probe.CertificateUntrusted }
 
-// Condition summarizes a Verdict. The values are in the API and in metrics.
+// Condition summarizes a Decision. The values are in the API and in metrics.
 type Condition string
 
 // The conditions.
@@ -107,18 +107,18 @@ const (
 )
 
 // Condition returns how the host fares. An undecided one counts as OK.
-func (v *Verdict) Condition() Condition {
+func (d *Decision) Condition() Condition {
 	switch {
-	case v.IsUndecided:
+	case d.IsUndecided:
 		return OK
-	case !slices.ContainsFunc(v.selected, (*Backend).CanServe):
+	case !slices.ContainsFunc(d.selected, (*Backend).CanServe):
 		return Unavailable
-	case v.selected[0].rank&rankForwarded != 0:
+	case d.selected[0].rank&rankForwarded != 0:
 		return FailedOver
 	}
-	for _, b := range v.Backends {
+	for _, b := range d.Backends {
 		isFaulty := b.rank&rankDrained == 0 && b.Obstacle != serving.Unchecked
-		if !b.IsSelected && isFaulty && b.Priority <= v.selected[0].Priority {
+		if !b.IsSelected && isFaulty && b.Priority <= d.selected[0].Priority {
 			return FailedOver
 		}
 	}
@@ -128,16 +128,16 @@ func (v *Verdict) Condition() Condition {
 // Pick returns the addresses of one answer. random is uniform. ok is false if there is no cluster to answer with.
 //
 // Visitors that have IPv6 prefer it, so there are such addresses only if all selected clusters have them.
-func (v *Verdict) Pick(at Place, isV6 bool, random uint64) (addresses []netip.Addr, ok bool) {
-	if len(v.selected) == 0 {
+func (d *Decision) Pick(at Place, isV6 bool, random uint64) (addresses []netip.Addr, ok bool) {
+	if len(d.selected) == 0 {
 		return nil, false
 	}
-	b := v.selected[0]
-	if v.plans != nil {
-		b = v.selected[v.plans[at].Pick(random)]
+	b := d.selected[0]
+	if d.plans != nil {
+		b = d.selected[d.plans[at].Pick(random)]
 	}
 	if isV6 {
-		if slices.ContainsFunc(v.selected, func(o *Backend) bool { return len(o.V6) == 0 }) {
+		if slices.ContainsFunc(d.selected, func(o *Backend) bool { return len(o.V6) == 0 }) {
 			return nil, true
 		}
 		return b.V6, true
@@ -146,34 +146,34 @@ func (v *Verdict) Pick(at Place, isV6 bool, random uint64) (addresses []netip.Ad
 }
 
 // Share returns a cluster's fraction of the answers for a place.
-func (v *Verdict) Share(at Place, cluster string) float64 {
-	switch i := slices.IndexFunc(v.selected, func(b *Backend) bool { return b.Cluster == cluster }); {
+func (d *Decision) Share(at Place, cluster string) float64 {
+	switch i := slices.IndexFunc(d.selected, func(b *Backend) bool { return b.Cluster == cluster }); {
 	case i < 0:
 		return 0
-	case v.plans == nil:
+	case d.plans == nil:
 		return 1
 	default:
-		return v.plans[at].Verdicts[i].Share
+		return d.plans[at].Verdicts[i].Share
 	}
 }
 
 // Selected returns the clusters that get visitors from some place.
-func (v *Verdict) Selected() (clusters []string) {
-	for _, b := range v.selected {
+func (d *Decision) Selected() (clusters []string) {
+	for _, b := range d.selected {
 		clusters = append(clusters, b.Cluster)
 	}
 	return clusters
 }
 
-func (v *Verdict) hasSameSelection(o *Verdict) bool {
-	return slices.EqualFunc(v.selected, o.selected, func(x, y *Backend) bool { return x.Cluster == y.Cluster })
+func (d *Decision) hasSameSelection(o *Decision) bool {
+	return slices.EqualFunc(d.selected, o.selected, func(x, y *Backend) bool { return x.Cluster == y.Cluster })
 }
 
 // backend returns that of a cluster, or nil. v may be nil.
-func (v *Verdict) backend(cluster string) *Backend {
-	for i := 0; v != nil && i < len(v.Backends); i++ {
-		if v.Backends[i].Cluster == cluster {
-			return &v.Backends[i]
+func (d *Decision) backend(cluster string) *Backend {
+	for i := 0; d != nil && i < len(d.Backends); i++ {
+		if d.Backends[i].Cluster == cluster {
+			return &d.Backends[i]
 		}
 	}
 	return nil

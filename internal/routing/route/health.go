@@ -22,7 +22,7 @@ import (
 //   - Evidence is ByHeartbeats: the cluster's heartbeats have stopped, and no check tells more. Package answer then
 //     decides whether clients move to another cluster.
 //   - None of these: the verdict adds nothing to the health of the hops.
-func exportHealth(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pathhealth.Health {
+func exportHealth(p *Path, verdict *pathhealth.ClusterVerdict, s *discovery.Service) pathhealth.Health {
 	switch {
 	case p.Reach.Remote(): // through a gateway or the tunnel
 		return healthOfHops(p.Hops, verdict, s)
@@ -35,7 +35,7 @@ func exportHealth(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pa
 }
 
 // healthOfHops judges an export that clients reach through gateways or the tunnel.
-func healthOfHops(hops []Hop, verdict *pathhealth.Verdict, s *discovery.Service) (health pathhealth.Health) {
+func healthOfHops(hops []Hop, verdict *pathhealth.ClusterVerdict, s *discovery.Service) (health pathhealth.Health) {
 	heartbeatsStopped := verdict.Cluster == pathhealth.Down
 	if heartbeatsStopped && heartbeatsDecide(hops, s) {
 		return pathhealth.Health{Evidence: pathhealth.ByHeartbeats}
@@ -80,7 +80,7 @@ func (h *Hop) provesExportAlive(s *discovery.Service) bool {
 
 // healthOfPods judges an export whose Pods clients reach directly, on a shared network. The watcher checks a sample of
 // the cluster's Pods, and the result applies to all of them.
-func healthOfPods(verdict *pathhealth.Verdict) pathhealth.Health {
+func healthOfPods(verdict *pathhealth.ClusterVerdict) pathhealth.Health {
 	switch {
 	case verdict.Endpoints == pathhealth.Up:
 		return pathhealth.Health{Evidence: pathhealth.ByEndpoints, KeepsTier: true}
@@ -94,7 +94,7 @@ func healthOfPods(verdict *pathhealth.Verdict) pathhealth.Health {
 
 // healthOfExternalServers judges an export whose servers are outside its cluster, and which clients reach directly.
 // The watcher checks such servers only if the export also lists them as its gateways.
-func healthOfExternalServers(p *Path, verdict *pathhealth.Verdict) pathhealth.Health {
+func healthOfExternalServers(p *Path, verdict *pathhealth.ClusterVerdict) pathhealth.Health {
 	if len(p.Hops) == 0 {
 		return pathhealth.Health{}
 	}

@@ -43,7 +43,7 @@ func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Cove
 }
 
 // lossEvidence is LossEvidence for one hop.
-func (h *Hop) lossEvidence(s *discovery.Service, verdict *pathhealth.Verdict, coverage pathhealth.Coverage) pathhealth.Evidence {
+func (h *Hop) lossEvidence(s *discovery.Service, verdict *pathhealth.ClusterVerdict, coverage pathhealth.Coverage) pathhealth.Evidence {
 	group := h.gatewayGroup(s) // the gateways of the same kind and IP family
 	watcherHasRoute := verdict.Paths[group].State != pathhealth.NoRoute
 	hasOwnCheck := watcherHasRoute && h.Gateway.Check != discovery.CheckNone && h.Gateway.CheckPort(s) != 0

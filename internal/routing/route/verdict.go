@@ -34,7 +34,7 @@ func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
 
 // applyVerdict adjusts the health of a hop, which so far has only the results of its own checks, and notes which
 // evidence has decided it.
-func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
+func (h *Hop) applyVerdict(verdict *pathhealth.ClusterVerdict, s *discovery.Service) {
 	group := verdict.Paths[h.gatewayGroup(s)]
 
 	// If all failed gateways belong to one namespace, the group is down only for that namespace.
@@ -100,9 +100,9 @@ func (v *View) mustAwaitFirstCheck(cluster string, hops []Hop) bool {
 }
 
 // noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.
-var noVerdict = &pathhealth.Verdict{}
+var noVerdict = &pathhealth.ClusterVerdict{}
 
-func (v *View) verdictOf(cluster string) *pathhealth.Verdict {
+func (v *View) verdictOf(cluster string) *pathhealth.ClusterVerdict {
 	if g := v.live.Gateways; g != nil && g.Verdicts[cluster] != nil && cluster != v.live.Cluster {
 		return g.Verdicts[cluster]
 	}

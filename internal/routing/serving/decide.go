@@ -7,18 +7,18 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// Decide returns the verdict for a query.
+// Decide returns the ranking for a query.
 //
 // Traffic passes two stages. First DNS or kube-proxy sends a part of it straight to servers, whatever stands against them. The rest
 // enters the tunnel, which gives it to the backends of the best rank.
-func (w World) Decide(q Query) Verdict {
+func (w World) Decide(q Query) Ranking {
 	d := w.rank(q)
 	d.divide(d.tunnelShare)
-	return d.Verdict
+	return d.Ranking
 }
 
 // Rank is Decide for the tunnel, which needs only the order. It omits the shares of the backends behind the tunnel.
-func (w World) Rank(q Query) Verdict { return w.rank(q).Verdict }
+func (w World) Rank(q Query) Ranking { return w.rank(q).Ranking }
 
 func (w World) rank(q Query) decision {
 	d := decision{World: w, query: q}
@@ -37,7 +37,7 @@ func (w World) rank(q Query) decision {
 // decision is the state of Decide.
 type decision struct {
 	World
-	Verdict
+	Ranking
 	query       Query
 	tunnelShare float64 // of the traffic
 }

@@ -14,15 +14,15 @@ import (
 type leg struct {
 	exports    *Exports
 	weight     uint32
-	first, end int // in Verdict.Backends
+	first, end int // in Ranking.Backends
 	// isRemoteShare reports that DNS has already given the local cluster its part, and that the leg has all others.
 	isRemoteShare bool
 }
 
 // withRank appends the indexes of a leg's backends that have a rank.
-func (v *Verdict) withRank(pool []int, l leg, rank Rank) []int {
+func (r *Ranking) withRank(pool []int, l leg, rank Rank) []int {
 	for i := l.first; i < l.end; i++ {
-		if v.Backends[i].Rank() == rank {
+		if r.Backends[i].Rank() == rank {
 			pool = append(pool, i)
 		}
 	}
@@ -30,13 +30,13 @@ func (v *Verdict) withRank(pool []int, l leg, rank Rank) []int {
 }
 
 // divide gives the traffic that enters the tunnel to the backends of the best rank. These are the first that InOrder yields.
-func (v *Verdict) divide(share float64) {
+func (r *Ranking) divide(share float64) {
 	var buffer [8]int
 	for rank := range RankNever {
 		var total float64
 		found := false
-		for _, l := range v.legs {
-			if len(v.withRank(buffer[:0], l, rank)) > 0 {
+		for _, l := range r.legs {
+			if len(r.withRank(buffer[:0], l, rank)) > 0 {
 				total += float64(l.weight)
 				found = true
 			}
@@ -44,38 +44,38 @@ func (v *Verdict) divide(share float64) {
 		if !found {
 			continue
 		}
-		for _, l := range v.legs {
-			pool := v.withRank(buffer[:0], l, rank)
+		for _, l := range r.legs {
+			pool := r.withRank(buffer[:0], l, rank)
 			switch {
 			case len(pool) == 0:
 			case total == 0: // the first standby takes over
-				v.divideLeg(l, pool, share)
+				r.divideLeg(l, pool, share)
 				return
 			default:
-				v.divideLeg(l, pool, share*float64(l.weight)/total)
+				r.divideLeg(l, pool, share*float64(l.weight)/total)
 			}
 		}
 		return
 	}
 }
 
-func (v *Verdict) divideLeg(l leg, pool []int, share float64) {
+func (r *Ranking) divideLeg(l leg, pool []int, share float64) {
 	if len(pool) == 1 || share == 0 {
-		v.Backends[pool[0]].Share = share
+		r.Backends[pool[0]].Share = share
 		return
 	}
-	plan := v.planOf(l, pool)
+	plan := r.planOf(l, pool)
 	for _, i := range pool {
-		v.Backends[i].Share = share * plan.Verdicts[v.Backends[i].Index].Share
+		r.Backends[i].Share = share * plan.Verdicts[r.Backends[i].Index].Share
 	}
 }
 
 // planOf applies the routing policy to some backends of a leg, which have the same rank.
-func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
-	x, isUsable := l.exports, v.Backends[pool[0]].Rank() == RankUsable
+func (r *Ranking) planOf(l leg, pool []int) *locality.Plan {
+	x, isUsable := l.exports, r.Backends[pool[0]].Rank() == RankUsable
 	// A cluster that has lost its endpoints or its gateway stays in the plan: it makes its tier spill, as it does in DNS.
 	counts := func(i int) bool {
-		b := &v.Backends[i]
+		b := &r.Backends[i]
 		c := &b.Export.Candidate
 		isOut := c.Ready == 0 || !c.Reach.OK() || c.IsDown()
 		weighsOnTier := isUsable && isOut && b.Obstacle != NoPort && b.Obstacle != Lost
@@ -100,12 +100,12 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 		candidates[i] = locality.Candidate{Cluster: x.All[i].Candidate.Cluster, Drained: true}
 	}
 	for i := l.first; i < l.end; i++ {
-		if b := &v.Backends[i]; counts(i) {
+		if b := &r.Backends[i]; counts(i) {
 			candidates[b.Index] = b.Export.Candidate
 		}
 	}
 	for _, i := range pool {
-		if b := &v.Backends[i]; b.Export.Serving == 0 { // DNS counts such endpoints only while no cluster has better ones
+		if b := &r.Backends[i]; b.Export.Serving == 0 { // DNS counts such endpoints only while no cluster has better ones
 			candidates[b.Index].Ready = b.Ready
 		}
 	}
@@ -120,15 +120,15 @@ func (x *Exports) remotePlan() *locality.Plan {
 // InOrder yields the backends that the tunnel tries for one connection or request: by rank, then by a draw among the rule's
 // destinations, and then by a draw among the clusters of each. client decides the last draw if the service has affinity. No backend
 // follows one that holds its clients.
-func (v *Verdict) InOrder(client netip.Addr) iter.Seq[*Backend] {
+func (r *Ranking) InOrder(client netip.Addr) iter.Seq[*Backend] {
 	return func(yield func(*Backend) bool) {
 		var buffer [8]int
-		legs := drawLegs(v.legs)
+		legs := drawLegs(r.legs)
 		for rank := range RankNever {
 			for _, l := range legs {
-				for pool := v.withRank(buffer[:0], l, rank); len(pool) > 0; {
-					n := v.draw(l, pool, client)
-					if b := &v.Backends[pool[n]]; !yield(b) || b.Holds {
+				for pool := r.withRank(buffer[:0], l, rank); len(pool) > 0; {
+					n := r.draw(l, pool, client)
+					if b := &r.Backends[pool[n]]; !yield(b) || b.Holds {
 						return
 					}
 					pool = slices.Delete(pool, n, n+1)
@@ -161,14 +161,14 @@ func drawLegs(legs []leg) []leg {
 }
 
 // draw returns the position in the pool of the backend to try next.
-func (v *Verdict) draw(l leg, pool []int, client netip.Addr) int {
+func (r *Ranking) draw(l leg, pool []int, client netip.Addr) int {
 	if len(pool) == 1 {
 		return 0
 	}
-	plan := v.planOf(l, pool)
+	plan := r.planOf(l, pool)
 	picked := plan.Pick(rand.Uint64())
 	if plan.Affine() {
 		picked = plan.PickFor(locality.ClientHash(client))
 	}
-	return max(slices.IndexFunc(pool, func(i int) bool { return v.Backends[i].Index == picked }), 0)
+	return max(slices.IndexFunc(pool, func(i int) bool { return r.Backends[i].Index == picked }), 0)
 }

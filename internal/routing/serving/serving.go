@@ -1,11 +1,11 @@
 // Package serving decides whether a cluster can serve: for a name, a port and a client, which clusters are tried, in which order,
 // and what stands against each of the others.
 //
-// The tunnel routes connections and requests by the [Verdict], import slices follow it, and status, explain, drain and the metrics
+// The tunnel routes connections and requests by the [Ranking], import slices follow it, and status, explain, drain and the metrics
 // report it. None of them adds a rule. DNS answers are its first stage: agents divide them by the same exports and policy, and
 // know nothing of ports, clients or ejections.
 //
-// The package is pure, apart from the random draws of [Verdict.InOrder]. Its inputs are the exports of package answer, which has
+// The package is pure, apart from the random draws of [Ranking.InOrder]. Its inputs are the exports of package answer, which has
 // applied records, health checks and drains, and what the tunnel has observed. Package locality divides the traffic among backends
 // of equal rank.
 package serving
@@ -22,7 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// World holds the inputs of all verdicts.
+// World holds the inputs of all rankings.
 type World struct {
 	Source Source
 	// Observe may be nil, which leaves only the obstacles that records and health checks show.

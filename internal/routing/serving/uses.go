@@ -125,6 +125,6 @@ func (w World) rulesOf(service discovery.Key) iter.Seq2[*httprule.Rule, string] 
 
 // HasAlternative reports whether another cluster could serve all clients of a service's .global name, with nothing against it.
 func (w World) HasAlternative(service discovery.Key, cluster string) bool {
-	verdict := w.Decide(Query{Name: Name{Target: Target{Service: service}, Global: true}, Without: []string{cluster}})
-	return len(verdict.Usable()) > 0
+	ranking := w.Decide(Query{Name: Name{Target: Target{Service: service}, Global: true}, Without: []string{cluster}})
+	return len(ranking.Usable()) > 0
 }

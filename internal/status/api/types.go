@@ -179,12 +179,12 @@ type Checked struct {
 
 // Checks is the response of /api/v1/gateways.
 type Checks struct {
-	Gateways []Check   `json:"gateways"` // by cluster, host name, address and port
-	Verdicts []Verdict `json:"verdicts,omitempty"`
+	Gateways []Check      `json:"gateways"` // by cluster, host name, address and port
+	Verdicts []VerdictRow `json:"verdicts,omitempty"`
 }
 
-// Verdict is the health of a whole path to a remote cluster, where the checks of single gateways do not show it.
-type Verdict struct {
+// VerdictRow is the health of a whole path to a remote cluster, where the checks of single gateways do not show it.
+type VerdictRow struct {
 	Cluster string `json:"cluster"`
 	// Path is a kind of gateway with an IP family, such as loadbalancer/IPv4, or endpoints, or unchecked for all that have no check.
 	Path string `json:"path"`

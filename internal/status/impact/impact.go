@@ -1,6 +1,6 @@
 // Package impact finds the names that local clients cannot use, and those that have failed over.
 //
-// It reads the verdicts of package serving for all names, ports and routes, and adds what only time can tell: whether an outage has
+// It reads the rankings of package serving for all names, ports and routes, and adds what only time can tell: whether an outage has
 // clients. It does no I/O, and words no message: internal/status does.
 package impact
 
@@ -97,8 +97,8 @@ func (w *World) Obstacles(e *discovery.Entry) (all []Obstacle) {
 	}
 	for _, q := range w.Ports(GlobalName(e.Key)) {
 		q.Rule = nil // which may leave clusters out
-		verdict := w.Decide(q)
-		all = appendObstacles(all, verdict.Clusters())
+		ranking := w.Decide(q)
+		all = appendObstacles(all, ranking.Clusters())
 	}
 	return all
 }
@@ -147,8 +147,8 @@ func (w *World) judge(name serving.Name) (affected []Service) {
 // isBeyondRules reports whether a port would have no backend even without the query's rule.
 func (w *World) isBeyondRules(q serving.Query) bool {
 	q.Rule = nil
-	verdict := w.Decide(q)
-	return verdict.BestRank() == serving.RankNever
+	ranking := w.Decide(q)
+	return ranking.BestRank() == serving.RankNever
 }
 
 func isOutage(s Service) bool { return len(s.ServedBy) == 0 }
@@ -156,12 +156,12 @@ func isOutage(s Service) bool { return len(s.ServedBy) == 0 }
 // judgeQuery compares where clients go with where they would go if all clusters were healthy. The result has no obstacles if there
 // is no difference.
 func (w *World) judgeQuery(q serving.Query) Service {
-	verdict := w.Decide(q)
-	s := Service{Name: q.Service, Port: q.Port.Number, ServedBy: verdict.ServedBy(), Route: RouteOf(q)}
+	ranking := w.Decide(q)
+	s := Service{Name: q.Service, Port: q.Port.Number, ServedBy: ranking.ServedBy(), Route: RouteOf(q)}
 	if q.Importer != nil {
 		s.Name, s.Import = q.Importer.Key, true
 	}
-	clusters := verdict.Clusters()
+	clusters := ranking.Clusters()
 	switch {
 	case isOutage(s):
 		s.Obstacles = appendObstacles(nil, clusters)

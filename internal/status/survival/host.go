@@ -28,11 +28,11 @@ const (
 
 // JudgeHost returns what stands against the failover of a published host, apart from the delegation, and which faults it survives.
 // isStatic reports that a record of its zone overrides it.
-func JudgeHost(v *steer.Verdict, isStatic bool) ([]Finding, []Fault) {
+func JudgeHost(d *steer.Decision, isStatic bool) ([]Finding, []Fault) {
 	if isStatic {
 		return []Finding{{Result: Fails, Code: "static", Text: "a static record of the zone overrides it", Remedy: RemedyStatic}}, nil
 	}
-	return judgeClusters(v), forecastHost(v)
+	return judgeClusters(d), forecastHost(d)
 }
 
 // DescribeHostObstacle returns empty texts if there is none. The words of package serving are about tunnels and gateways.
@@ -82,10 +82,10 @@ func joinAddresses(all []netip.Addr) string {
 }
 
 // hasStandby reports whether a cluster that can serve is left after the loss of any one.
-func hasStandby(v *steer.Verdict) bool {
+func hasStandby(d *steer.Decision) bool {
 	working := 0
-	for i := range v.Backends {
-		if v.Backends[i].CanServe() {
+	for i := range d.Backends {
+		if d.Backends[i].CanServe() {
 			working++
 		}
 	}
@@ -93,14 +93,14 @@ func hasStandby(v *steer.Verdict) bool {
 }
 
 // judgeClusters returns the faults of each cluster, and then those of the whole host.
-func judgeClusters(v *steer.Verdict) (all []Finding) {
-	for i := range v.Backends {
-		b := &v.Backends[i]
+func judgeClusters(d *steer.Decision) (all []Finding) {
+	for i := range d.Backends {
+		b := &d.Backends[i]
 		add := func(result Result, code, text, remedy string) {
 			all = append(all, Finding{Result: result, Code: code, Cluster: b.Cluster, Text: b.Cluster + ": " + text, Remedy: remedy})
 		}
 		switch text, remedy := DescribeHostObstacle(b); {
-		case !b.CanServe() && !hasStandby(v):
+		case !b.CanServe() && !hasStandby(d):
 			add(Fails, string(b.Obstacle), text, remedy)
 		case b.Obstacle == serving.Unchecked:
 			add(NotTested, string(b.Obstacle), text, remedy)
@@ -131,15 +131,15 @@ func judgeClusters(v *steer.Verdict) (all []Finding) {
 		}
 	}
 	switch {
-	case v.Condition() == steer.Unavailable:
+	case d.Condition() == steer.Unavailable:
 		all = append(all, Finding{Result: Fails, Code: "notServed", Text: "no cluster can serve it now"})
-	case !hasStandby(v):
+	case !hasStandby(d):
 		all = append(all, Finding{
 			Result: Fails, Code: "noStandby", Text: "no other cluster could take over",
 			Remedy: "publish it from a second cluster that passes its health check",
 		})
 	}
-	if len(v.Zone.NameServers) < 2 {
+	if len(d.Zone.NameServers) < 2 {
 		all = append(all, Finding{
 			Result: Warning, Code: "oneNameServer", Text: "the zone has one name server, and is lost with its cluster",
 			Remedy: "run one in a second cluster, and add it to nameServers and to the parent zone",
@@ -163,24 +163,24 @@ func describeWeakCheck(b *steer.Backend) (text, remedy string) {
 }
 
 // forecastHost says which faults of a selected cluster move the visitors. It is empty without a standby.
-func forecastHost(v *steer.Verdict) []Fault {
-	if !hasStandby(v) {
+func forecastHost(d *steer.Decision) []Fault {
+	if !hasStandby(d) {
 		return nil
 	}
 
-	forAll := remedyForStandbys(v)
+	forAll := remedyForStandbys(d)
 	forBalancer, forErrors := forAll, forAll
 	forUnknown := ""
-	for i := range v.Backends {
-		if b := &v.Backends[i]; b.IsSelected {
-			forBalancer = cmp.Or(forBalancer, remedyForBalancer(v, b))
-			forErrors = cmp.Or(forErrors, remedyForErrors(v, b))
-			forUnknown = cmp.Or(forUnknown, remedyForUnknown(v, b))
+	for i := range d.Backends {
+		if b := &d.Backends[i]; b.IsSelected {
+			forBalancer = cmp.Or(forBalancer, remedyForBalancer(d, b))
+			forErrors = cmp.Or(forErrors, remedyForErrors(d, b))
+			forUnknown = cmp.Or(forUnknown, remedyForUnknown(d, b))
 		}
 	}
 
 	forLoss := forAll
-	if len(v.Zone.NameServers) < 2 {
+	if len(d.Zone.NameServers) < 2 {
 		forLoss = "run a name server in a second cluster"
 	}
 
@@ -200,11 +200,11 @@ func forecastHost(v *steer.Verdict) []Fault {
 }
 
 // remedyForStandbys returns "" unless visitors could move to a cluster that nothing shows to work from outside.
-func remedyForStandbys(v *steer.Verdict) string {
-	for i := range v.Backends {
-		b := &v.Backends[i]
-		isOnlySelected := b.IsSelected && len(v.Selected()) == 1
-		if !isOnlySelected && v.IsOutOfReach(b) {
+func remedyForStandbys(d *steer.Decision) string {
+	for i := range d.Backends {
+		b := &d.Backends[i]
+		isOnlySelected := b.IsSelected && len(d.Selected()) == 1
+		if !isOnlySelected && d.IsOutOfReach(b) {
 			return "no other cluster reaches " + b.Cluster + ": check its load balancer and ingress, and admit the checks of all clusters"
 		}
 	}
@@ -212,11 +212,11 @@ func remedyForStandbys(v *steer.Verdict) string {
 }
 
 // remedyForBalancer returns "" if all name servers would notice that a cluster's load balancer is down.
-func remedyForBalancer(v *steer.Verdict, b *steer.Backend) string {
+func remedyForBalancer(d *steer.Decision, b *steer.Backend) string {
 	switch {
 	case b.Check.Port == 0:
 		return "give it a TCP port that can be checked"
-	case !v.IsWatchedFromOutside(b):
+	case !d.IsWatchedFromOutside(b):
 		return "the name server in " + b.Cluster + " would miss it: " +
 			"connect and upgrade the clusters that publish it, and admit their checks"
 	}
@@ -224,19 +224,19 @@ func remedyForBalancer(v *steer.Verdict, b *steer.Backend) string {
 }
 
 // remedyForErrors returns "" unless something suggests that the check misses a cluster's application.
-func remedyForErrors(v *steer.Verdict, b *steer.Backend) string {
+func remedyForErrors(d *steer.Decision, b *steer.Backend) string {
 	if b.Check.Port == 0 || b.Check.Check != discovery.CheckHTTP || b.SharesCheck {
 		return "it needs an HTTP check of its own: see isthmus.dev/check"
 	}
-	if text, _ := describeWeakCheck(b); text != "" && v.IsPublishedHere() {
+	if text, _ := describeWeakCheck(b); text != "" && d.IsPublishedHere() {
 		return "the check may not reach the application: see the warning"
 	}
 	return ""
 }
 
 // remedyForUnknown returns "" if this watcher sees the responses that the name servers act on.
-func remedyForUnknown(v *steer.Verdict, b *steer.Backend) string {
-	if !v.IsPublishedHere() {
+func remedyForUnknown(d *steer.Decision, b *steer.Backend) string {
+	if !d.IsPublishedHere() {
 		return "name servers do not heed this cluster's checks: run the command in one that publishes the host"
 	}
 	if b.HTTPStatus == 0 && !b.NeedsCertificate {

@@ -46,10 +46,10 @@ type use struct {
 	query serving.Query
 	lost  []string
 	// now is where traffic goes. allowed and after apply the client rules too, before and after the loss.
-	now, allowed, after serving.Verdict
+	now, allowed, after serving.Ranking
 }
 
-// NewPlan makes the verdicts for a subject.
+// NewPlan makes the rankings for a subject.
 func NewPlan(world serving.World, s Subject) *Plan {
 	p := &Plan{Subject: s, world: world}
 	var queries []serving.Query
@@ -101,8 +101,8 @@ func (p *Plan) findActualClients(q serving.Query) []access.Client {
 			return !b.Export.Service.Policy(b.Cluster).Decide(c).Admits()
 		}
 		q.Clients = []access.Client{c}
-		verdict := p.world.Decide(q)
-		return len(verdict.ServedBy()) == 0
+		ranking := p.world.Decide(q)
+		return len(ranking.ServedBy()) == 0
 	})
 	if len(served) > 0 {
 		return served
@@ -119,9 +119,9 @@ func (p *Plan) findActualClients(q serving.Query) []access.Client {
 	return p.Clients
 }
 
-// busiest returns the serving backend with the most traffic. The verdict must have one.
-func busiest(v *serving.Verdict) serving.Backend {
-	serves := slices.DeleteFunc(v.Clusters(), func(b serving.Backend) bool { return !b.Serves() })
+// busiest returns the serving backend with the most traffic. The ranking must have one.
+func busiest(ranking *serving.Ranking) serving.Backend {
+	serves := slices.DeleteFunc(ranking.Clusters(), func(b serving.Backend) bool { return !b.Serves() })
 	return slices.MaxFunc(serves, func(a, b serving.Backend) int { return cmp.Compare(a.Share, b.Share) })
 }
 

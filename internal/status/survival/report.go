@@ -1,6 +1,6 @@
 // Package survival answers whether a name would survive the loss of the cluster that serves it: `isthmus failover check`.
 //
-// A [Plan] has the verdicts of package serving for each port and route of a name, now and after that loss. Its caller has the tunnel
+// A [Plan] has the rankings of package serving for each port and route of a name, now and after that loss. Its caller has the tunnel
 // run the plan's probes, and the plan then judges their results, and those of the watcher's health checks. Forecasts and remedies
 // follow the [installation.Installation]. The package does no I/O.
 package survival

@@ -53,7 +53,7 @@ type Connection struct {
 	Port            uint16
 	UDP             bool
 	ServerCluster   string // "" if no cluster has responded
-	Verdict         access.Verdict
+	Decision        access.Decision
 	State           State
 	Began           time.Time
 	Duration        time.Duration
@@ -96,7 +96,7 @@ func (c *Connection) line() line {
 		ClientCluster: c.Client.Cluster, Namespace: c.Client.Namespace, ServiceAccount: c.Client.ServiceAccount, Pod: c.Client.Pod,
 		Address: c.Address, Unidentified: unidentified, WaitedFor: waitedFor,
 		Service: c.Service, Member: c.Member, Port: c.Port, Protocol: protocol, ServerCluster: c.ServerCluster,
-		Verdict: c.Verdict.Outcome, Reason: c.Verdict.Reason, State: c.State.String(),
+		Verdict: c.Decision.Outcome, Reason: c.Decision.Reason, State: c.State.String(),
 		BytesSent: c.Sent, BytesReceived: c.Received, DurationSeconds: float64(c.Duration.Microseconds()) / 1e6,
 	}
 }
@@ -117,7 +117,7 @@ func New(out io.Writer, r prometheus.Registerer) *Log {
 
 // Add queues the line of a connection, if the setting includes it. The log owns c afterwards.
 func (l *Log) Add(c *Connection, setting string) {
-	if setting == None || setting == Refused && c.Verdict.Outcome == access.Allowed {
+	if setting == None || setting == Refused && c.Decision.Outcome == access.Allowed {
 		return
 	}
 	select {

@@ -32,7 +32,7 @@ func written(setting string, all ...*accesslog.Connection) string {
 }
 
 func withOutcome(outcome string) *accesslog.Connection {
-	return &accesslog.Connection{Verdict: access.Verdict{Outcome: outcome}}
+	return &accesslog.Connection{Decision: access.Decision{Outcome: outcome}}
 }
 
 func TestLogFormat(t *testing.T) {
@@ -42,14 +42,14 @@ func TestLogFormat(t *testing.T) {
 		written("", &accesslog.Connection{
 			ID: 255, Direction: accesslog.In, Client: access.Client{Cluster: "west", Namespace: "shop", ServiceAccount: "api", Pod: "api-0"},
 			Address: netip.MustParseAddrPort("10.0.0.1:4711"), Service: "db.shop", Member: "db-0", Port: 5432, ServerCluster: "east",
-			Verdict: access.Verdict{Outcome: access.Allowed, Reason: "rule west/shop"}, Began: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
+			Decision: access.Decision{Outcome: access.Allowed, Reason: "rule west/shop"}, Began: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 			Duration: 1500 * time.Millisecond, Sent: 3, Received: 4,
 		}))
 }
 
 func TestRemoteTextStaysText(t *testing.T) {
 	for _, text := range []string{"x\"}\n{\"verdict\":\"allowed\"", "\x1b[2J\r", strings.Repeat("\x00", 1000)} {
-		out := written(accesslog.All, &accesslog.Connection{Service: text, Verdict: access.Verdict{Outcome: access.Failed, Reason: text}})
+		out := written(accesslog.All, &accesslog.Connection{Service: text, Decision: access.Decision{Outcome: access.Failed, Reason: text}})
 		require.Equal(t, len(out)-1, strings.IndexFunc(out, func(r rune) bool { return r < ' ' }), "only the line's end is a control character")
 		var got struct{ Service, Verdict string }
 		require.NoError(t, json.Unmarshal([]byte(out), &got))

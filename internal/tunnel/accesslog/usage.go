@@ -149,7 +149,7 @@ func Limit(rows []UsageRow, n int) []UsageRow {
 func Suggest(rows []UsageRow) map[string][]string {
 	rules := map[string][]string{}
 	for _, row := range rows {
-		if row.Direction == In && (access.Verdict{Outcome: row.Verdict}).Admits() {
+		if row.Direction == In && (access.Decision{Outcome: row.Verdict}).Admits() {
 			rules[row.Service] = append(rules[row.Service], row.Client().String())
 		}
 	}

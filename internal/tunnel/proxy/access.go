@@ -27,9 +27,9 @@ type Identifier interface {
 
 // Authorizer decides which clients may use a service, before the Gate names its servers. It must not wait.
 type Authorizer interface {
-	// Authorize returns the verdict for a new connection. The client's cluster gets to read its reason. A probe has no client beyond its
+	// Authorize returns the decision for a new connection. The client's cluster gets to read its reason. A probe has no client beyond its
 	// cluster.
-	Authorize(c access.Client, to Target, probe bool) access.Verdict
+	Authorize(c access.Client, to Target, probe bool) access.Decision
 	// Revoked returns why an open connection must be closed, or "".
 	Revoked(c access.Client, to Target) string
 }
@@ -117,10 +117,10 @@ type deniedError struct{ reason string }
 
 func (e deniedError) Error() string { return e.reason }
 
-// authorize returns the verdict for a request, and an error unless that admits it.
-func (t *Tunnel) authorize(r link.Request) (access.Verdict, error) {
+// authorize returns the decision for a request, and an error unless that admits it.
+func (t *Tunnel) authorize(r link.Request) (access.Decision, error) {
 	if t.cfg.Authorizer == nil {
-		return access.Verdict{Outcome: access.Allowed}, nil
+		return access.Decision{Outcome: access.Allowed}, nil
 	}
 	switch v := t.cfg.Authorizer.Authorize(r.Trace.Client, r.Target, r.Probe); {
 	case v.Admits():
@@ -132,7 +132,7 @@ func (t *Tunnel) authorize(r link.Request) (access.Verdict, error) {
 	}
 }
 
-// revoke removes a connection and sets its verdict. It returns a copy of its record, or nil if it has ended.
+// revoke removes a connection and sets its decision. It returns a copy of its record, or nil if it has ended.
 func (t *Tunnel) revoke(member *server, reason string) *record {
 	t.served.mu.Lock()
 	defer t.served.mu.Unlock()
@@ -140,7 +140,7 @@ func (t *Tunnel) revoke(member *server, reason string) *record {
 		return nil
 	}
 	delete(t.served.all, member)
-	member.verdict = access.Verdict{Outcome: access.Closed, Reason: reason}
+	member.decision = access.Decision{Outcome: access.Closed, Reason: reason}
 	return new(member.record)
 }
 

@@ -33,11 +33,11 @@ var secret = proxy.Target{Service: "secret.bank", Port: 80}
 // slowRules is an Authorizer whose verdicts take a round trip, and that denies the service secret.
 type slowRules struct{}
 
-func (slowRules) Authorize(_ access.Client, to proxy.Target, _ bool) access.Verdict {
+func (slowRules) Authorize(_ access.Client, to proxy.Target, _ bool) access.Decision {
 	if time.Sleep(10 * time.Millisecond); to.Service == secret.Service {
-		return access.Verdict{Outcome: access.Denied}
+		return access.Decision{Outcome: access.Denied}
 	}
-	return access.Verdict{Outcome: access.Allowed}
+	return access.Decision{Outcome: access.Allowed}
 }
 
 func (slowRules) Revoked(access.Client, proxy.Target) string { return "" }

@@ -451,11 +451,11 @@ func TestShortPauseDoesNotFailOver(t *testing.T) {
 // denying is an Authorizer that denies every client while it is set.
 type denying struct{ atomic.Bool }
 
-func (d *denying) Authorize(access.Client, proxy.Target, bool) access.Verdict {
+func (d *denying) Authorize(access.Client, proxy.Target, bool) access.Decision {
 	if d.Load() {
-		return access.Verdict{Outcome: access.Denied}
+		return access.Decision{Outcome: access.Denied}
 	}
-	return access.Verdict{Outcome: access.Allowed}
+	return access.Decision{Outcome: access.Allowed}
 }
 
 func (*denying) Revoked(access.Client, proxy.Target) string { return "" }

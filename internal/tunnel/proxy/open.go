@@ -56,7 +56,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		t.log.Warn(message, "service", to.Service, "error", err)
 		t.metrics.countUnserved(to.Service, result, false)
 		c.Refuse()
-		s.to.Trace, s.verdict = t.newTrace(expired, c), access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		s.to.Trace, s.decision = t.newTrace(expired, c), access.Decision{Outcome: access.Failed, Reason: err.Error()}
 		t.recordEnd(&s.record)
 		if result == resultLimit {
 			err = fmt.Errorf("%w: %w", ErrLimited, err)
@@ -67,7 +67,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 	a := (&opening{t: t, to: s.to, early: early, upstream: c.Upstream, began: time.Now()}).connect(ctx)
 	s.path, s.serverCluster, s.server = a.path, a.cluster, a.answer.Server
 	s.hasSent = early.Len() > 0
-	s.verdict = a.verdict()
+	s.decision = a.decision()
 	t.recordDecision(&s.record)
 	if a.result == resultOK {
 		t.opened.add(s)
@@ -96,7 +96,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 	case a.result == resultUnreachable && ctx.Err() == nil:
 		return nil, ErrUnreachable
 	}
-	return nil, cmp.Or(ctx.Err(), errors.New(s.verdict.Reason))
+	return nil, cmp.Or(ctx.Err(), errors.New(s.decision.Reason))
 }
 
 // opening is a connection that no cluster has accepted yet.
@@ -119,17 +119,17 @@ type attempt struct {
 	answer  link.Response
 }
 
-// verdict returns what the client's end records about the last attempt.
-func (a attempt) verdict() access.Verdict {
+// decision returns what the client's end records about the last attempt.
+func (a attempt) decision() access.Decision {
 	switch {
 	case a.result == resultOK && a.answer.Denied:
-		return access.Verdict{Outcome: access.Audited, Reason: "no rule matches, but the server's cluster is in audit mode"}
+		return access.Decision{Outcome: access.Audited, Reason: "no rule matches, but the server's cluster is in audit mode"}
 	case a.result == resultOK:
-		return access.Verdict{Outcome: access.Allowed, Reason: "accepted"}
+		return access.Decision{Outcome: access.Allowed, Reason: "accepted"}
 	case a.answer.Denied:
-		return access.Verdict{Outcome: access.Denied, Reason: a.answer.Reason}
+		return access.Decision{Outcome: access.Denied, Reason: a.answer.Reason}
 	}
-	return access.Verdict{Outcome: access.Failed, Reason: cmp.Or(a.answer.Reason, a.result)}
+	return access.Decision{Outcome: access.Failed, Reason: cmp.Or(a.answer.Reason, a.result)}
 }
 
 // connect tries the clusters again and again while none can be reached, as a client's kernel repeats its SYN.

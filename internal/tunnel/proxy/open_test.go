@@ -94,11 +94,11 @@ func TestOpenNeverDeliversTwice(t *testing.T) {
 // onlyShop is an Authorizer that allows the namespace shop of the cluster west.
 type onlyShop struct{}
 
-func (onlyShop) Authorize(c access.Client, _ proxy.Target, _ bool) access.Verdict {
+func (onlyShop) Authorize(c access.Client, _ proxy.Target, _ bool) access.Decision {
 	if c.Cluster == "west" && c.Namespace == "shop" {
-		return access.Verdict{Outcome: access.Allowed}
+		return access.Decision{Outcome: access.Allowed}
 	}
-	return access.Verdict{Outcome: access.Denied}
+	return access.Decision{Outcome: access.Denied}
 }
 
 func (onlyShop) Revoked(access.Client, proxy.Target) string { return "" }

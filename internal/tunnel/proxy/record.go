@@ -17,7 +17,7 @@ const (
 
 // Recorder is told about each connection at both its ends. It must not wait.
 type Recorder interface {
-	// Decided is called with the verdict for a new connection, and again if it is revoked.
+	// Decided is called with the decision for a new connection, and again if it is revoked.
 	Decided(accesslog.Connection)
 	// Ended is called once for each connection, also if it reached no server.
 	Ended(accesslog.Connection)
@@ -33,7 +33,7 @@ type record struct {
 	direction, serverCluster string
 	to                       link.Request
 	began                    time.Time
-	verdict                  access.Verdict
+	decision                 access.Decision
 	openLines                int32 // guarded by the lock of its set
 }
 
@@ -41,7 +41,7 @@ func (r *record) connection() accesslog.Connection {
 	to := r.to
 	return accesslog.Connection{
 		ID: to.Trace.ID, Direction: r.direction, Client: to.Trace.Client, Address: to.Client,
-		Service: to.Service, Member: to.Member, Port: to.Port, UDP: to.UDP, ServerCluster: r.serverCluster, Verdict: r.verdict,
+		Service: to.Service, Member: to.Member, Port: to.Port, UDP: to.UDP, ServerCluster: r.serverCluster, Decision: r.decision,
 		State: accesslog.State(to.Trace.End.Load()),
 		Began: r.began, Duration: time.Since(r.began), Sent: to.Trace.Sent.Load(), Received: to.Trace.Received.Load(),
 	}

@@ -37,7 +37,7 @@ type server struct {
 	audited   bool        // only audit mode has admitted its client
 	// addr is set if the request has named a server. Other requests are not told local addresses.
 	addr   netip.AddrPort
-	record // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
+	record // empty for a gateway and a probe. The lock of Tunnel.served guards its decision
 }
 
 // acceptance is what the client's cluster is told.
@@ -79,8 +79,8 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r link.Request)
 		r.Trace.Client.Cluster = cluster
 	}
 	var s *server
-	verdict, err := t.authorize(r)
-	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r, began: time.Now(), verdict: verdict}
+	decision, err := t.authorize(r)
+	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r, began: time.Now(), decision: decision}
 	if err == nil {
 		s, err = t.connectServer(ctx, cluster, r)
 	}
@@ -92,13 +92,13 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r link.Request)
 	}
 	t.recordDecision(&rec)
 	if err != nil {
-		if verdict.Admits() {
-			rec.verdict = access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		if decision.Admits() {
+			rec.decision = access.Decision{Outcome: access.Failed, Reason: err.Error()}
 		}
 		t.recordEnd(&rec)
 		return nil, err
 	}
-	s.record, s.audited = rec, verdict.Outcome == access.Audited
+	s.record, s.audited = rec, decision.Outcome == access.Audited
 	t.served.add(s)
 	releaseSlot := s.release
 	s.release = func() {

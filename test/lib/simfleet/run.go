@@ -384,8 +384,8 @@ func (s *simulation) exchange(query *dns.Msg) (addrs []netip.Addr) {
 
 // addTunnelled adds the addresses that the local tunnel would try first.
 func (s *simulation) addTunnelled(parts map[netip.Addr]float64, key discovery.Key, part float64) {
-	verdict := serving.World{Source: s.tunnel}.Decide(serving.Query{Name: serving.Name{Target: serving.Target{Service: key}}})
-	for _, b := range verdict.Backends {
+	ranking := serving.World{Source: s.tunnel}.Decide(serving.Query{Name: serving.Name{Target: serving.Target{Service: key}}})
+	for _, b := range ranking.Backends {
 		if b.Share == 0 {
 			continue
 		}

@@ -244,11 +244,11 @@ func (r rules) Accept(_ string, to proxy.Target) (proxy.Server, error) {
 	return proxy.Server{Addr: netip.AddrPortFrom(netip.MustParseAddrPort(serviceNamed(to.Service).serverAddr(r.cluster)).Addr(), to.Port)}, nil
 }
 
-func (rules) Authorize(_ access.Client, to proxy.Target, _ bool) access.Verdict {
+func (rules) Authorize(_ access.Client, to proxy.Target, _ bool) access.Decision {
 	if serviceNamed(to.Service).behaviour == forbidden {
-		return access.Verdict{Outcome: access.Denied, Reason: "no rule allows it"}
+		return access.Decision{Outcome: access.Denied, Reason: "no rule allows it"}
 	}
-	return access.Verdict{Outcome: access.Allowed}
+	return access.Decision{Outcome: access.Allowed}
 }
 
 func (rules) Revoked(access.Client, proxy.Target) string { return "" }

@@ -59,7 +59,7 @@ func (i identifying) Identify(ctx context.Context, to proxy.Target, isAlive func
 // benchPolicy also admits the measurements that connect from other addresses.
 var benchPolicy = access.Policy{Rules: []string{"*/shop/api", access.AnyCluster}}
 
-func (identifying) Authorize(c access.Client, _ proxy.Target, _ bool) access.Verdict {
+func (identifying) Authorize(c access.Client, _ proxy.Target, _ bool) access.Decision {
 	return benchPolicy.Decide(c)
 }
 func (identifying) Revoked(access.Client, proxy.Target) string { return "" }

@@ -16,7 +16,7 @@ const maxInherited = 1 << 15
 
 // encodeVerdict encodes a verdict, which may be nil, in at most room bytes. All failures fit, unless the cluster also has a thousand
 // host names with many addresses.
-func encodeVerdict(v *pathhealth.Verdict, room int) *wire.ClusterVerdict {
+func encodeVerdict(v *pathhealth.ClusterVerdict, room int) *wire.ClusterVerdict {
 	if v == nil {
 		return nil
 	}
@@ -43,8 +43,8 @@ func encodeVerdict(v *pathhealth.Verdict, room int) *wire.ClusterVerdict {
 }
 
 // decodeVerdict leaves out invalid entries.
-func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.Verdict {
-	v := &pathhealth.Verdict{
+func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
+	v := &pathhealth.ClusterVerdict{
 		Endpoints: decodeState(w.GetEndpoints()), Gossip: decodeState(w.GetGossip()), Cluster: decodeState(w.GetCluster()),
 		IsPartial: w.GetPartial(), IsFirstRound: w.GetFirstRound(),
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{}, Failures: map[pathhealth.Port]bool{},
@@ -79,12 +79,12 @@ func portOf(at discovery.GatewayAddress) pathhealth.Port {
 }
 
 // applyVerdicts returns the verdicts after a message. g may be nil.
-func applyVerdicts(g *discovery.GatewayStates, w *wire.GatewayStates, maxClusters int) map[string]*pathhealth.Verdict {
+func applyVerdicts(g *discovery.GatewayStates, w *wire.GatewayStates, maxClusters int) map[string]*pathhealth.ClusterVerdict {
 	if !w.GetHasVerdicts() { // an older watcher would never end them
 		return nil
 	}
 
-	all := map[string]*pathhealth.Verdict{}
+	all := map[string]*pathhealth.ClusterVerdict{}
 	switch {
 	case g == nil:
 	case w.GetWhole():
@@ -104,17 +104,17 @@ func applyVerdicts(g *discovery.GatewayStates, w *wire.GatewayStates, maxCluster
 	}
 
 	if len(all) > maxClusters { // some are of clusters that have gone while no watcher was connected
-		maps.DeleteFunc(all, func(_ string, v *pathhealth.Verdict) bool { return v.Inherited != nil && !v.IsFirstRound })
+		maps.DeleteFunc(all, func(_ string, v *pathhealth.ClusterVerdict) bool { return v.Inherited != nil && !v.IsFirstRound })
 	}
 	return all
 }
 
 // knownFailures returns what an agent keeps when it changes watchers. The new one may not even know a dead cluster, which cannot send
 // it its records.
-func knownFailures(g *discovery.GatewayStates) map[string]*pathhealth.Verdict {
-	all := map[string]*pathhealth.Verdict{}
+func knownFailures(g *discovery.GatewayStates) map[string]*pathhealth.ClusterVerdict {
+	all := map[string]*pathhealth.ClusterVerdict{}
 	for cluster := range union(maps.Keys(g.Clusters), maps.Keys(g.Verdicts)) {
-		var kept pathhealth.Verdict
+		var kept pathhealth.ClusterVerdict
 		if earlier := g.Verdicts[cluster]; earlier != nil {
 			kept = *earlier
 		}

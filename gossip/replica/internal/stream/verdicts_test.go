@@ -16,12 +16,12 @@ import (
 
 var deadAddress = discovery.WholeAddress(netip.MustParseAddr("192.0.2.1"))
 
-func withVerdict(v pathhealth.Verdict) *discovery.GatewayStates {
-	return &discovery.GatewayStates{Verdicts: map[string]*pathhealth.Verdict{"east": &v}}
+func withVerdict(v pathhealth.ClusterVerdict) *discovery.GatewayStates {
+	return &discovery.GatewayStates{Verdicts: map[string]*pathhealth.ClusterVerdict{"east": &v}}
 }
 
 func lostEast() *discovery.GatewayStates {
-	return withVerdict(pathhealth.Verdict{
+	return withVerdict(pathhealth.ClusterVerdict{
 		Cluster: pathhealth.Down, Endpoints: pathhealth.Silent, Gossip: pathhealth.Up, IsPartial: true,
 		Failures: map[pathhealth.Port]bool{portOf(deadAddress): true},
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{
@@ -36,9 +36,9 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 		next     *discovery.GatewayStates
 		wantKept bool
 	}{
-		"it does not know the cluster": {&discovery.GatewayStates{Verdicts: map[string]*pathhealth.Verdict{}}, true},
-		"it has not checked yet":       {withVerdict(pathhealth.Verdict{Cluster: pathhealth.Undecided, IsFirstRound: true}), true},
-		"it has checked":               {withVerdict(pathhealth.Verdict{Cluster: pathhealth.Up}), false},
+		"it does not know the cluster": {&discovery.GatewayStates{Verdicts: map[string]*pathhealth.ClusterVerdict{}}, true},
+		"it has not checked yet":       {withVerdict(pathhealth.ClusterVerdict{Cluster: pathhealth.Undecided, IsFirstRound: true}), true},
+		"it has checked":               {withVerdict(pathhealth.ClusterVerdict{Cluster: pathhealth.Up}), false},
 		"it is an older one":           {&discovery.GatewayStates{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {

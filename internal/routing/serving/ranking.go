@@ -7,8 +7,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// Verdict is the result of [World.Decide].
-type Verdict struct {
+// Ranking is the result of [World.Decide].
+type Ranking struct {
 	// Backends are all the backends that the name may route to. One cluster can have several: see Clusters.
 	Backends []Backend
 	legs     []leg
@@ -60,9 +60,9 @@ func (b *Backend) IsSame(o Backend) bool {
 
 // Clusters returns one backend for each service, subset and cluster, with the sum of their shares. It is the one that has the most
 // traffic, or else the best one.
-func (v *Verdict) Clusters() []Backend {
+func (r *Ranking) Clusters() []Backend {
 	var all []Backend
-	for _, b := range v.Backends {
+	for _, b := range r.Backends {
 		i := slices.IndexFunc(all, b.IsSame)
 		if i < 0 {
 			all = append(all, b)
@@ -78,18 +78,18 @@ func (v *Verdict) Clusters() []Backend {
 }
 
 // ServedBy returns the clusters that serve the name, sorted. It is empty in an outage.
-func (v *Verdict) ServedBy() []string {
-	return v.clustersWhere((*Backend).Serves)
+func (r *Ranking) ServedBy() []string {
+	return r.clustersWhere((*Backend).Serves)
 }
 
 // Usable returns the clusters that nothing known stands against, sorted.
-func (v *Verdict) Usable() []string {
-	return v.clustersWhere(func(b *Backend) bool { return b.Obstacle == None })
+func (r *Ranking) Usable() []string {
+	return r.clustersWhere(func(b *Backend) bool { return b.Obstacle == None })
 }
 
-func (v *Verdict) clustersWhere(matches func(*Backend) bool) (clusters []string) {
-	for i := range v.Backends {
-		if b := &v.Backends[i]; matches(b) {
+func (r *Ranking) clustersWhere(matches func(*Backend) bool) (clusters []string) {
+	for i := range r.Backends {
+		if b := &r.Backends[i]; matches(b) {
 			clusters = append(clusters, b.Cluster)
 		}
 	}
@@ -98,15 +98,15 @@ func (v *Verdict) clustersWhere(matches func(*Backend) bool) (clusters []string)
 }
 
 // BestRank returns the rank of the backends that are tried first, or RankNever if there are none.
-func (v *Verdict) BestRank() Rank {
+func (r *Ranking) BestRank() Rank {
 	best := RankNever
-	for i := range v.Backends {
-		best = min(best, v.Backends[i].Rank())
+	for i := range r.Backends {
+		best = min(best, r.Backends[i].Rank())
 	}
 	return best
 }
 
 // UsesTunnel reports whether any backend is reached through the local tunnel.
-func (v *Verdict) UsesTunnel() bool {
-	return slices.ContainsFunc(v.Backends, func(b Backend) bool { return !b.Direct })
+func (r *Ranking) UsesTunnel() bool {
+	return slices.ContainsFunc(r.Backends, func(b Backend) bool { return !b.Direct })
 }
