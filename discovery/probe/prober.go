@@ -31,9 +31,9 @@
 //	reconcile.go, quotas.go, group.go          give each target a probe
 //	order.go                                   gives it a place in package schedule
 //	dispatch.go, check.go                      run the checks that are due
-//	target_probe.go, inference.go              decide whether a target is up or down
-//	urgency.go, publish.go                     publish a [Snapshot]
-//	states.go                                  condenses it for the agents
+//	target_probe.go                            decides whether a target is up or down
+//	states.go                                  judges a cluster's results together, and condenses them for the agents
+//	urgency.go, publish.go                     publish that in a [Snapshot]
 //
 // tunnel.go, visit.go and endpoints.go add what only tunnels, published hosts and local endpoints need.
 //

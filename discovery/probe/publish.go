@@ -1,7 +1,6 @@
 package probe
 
 import (
-	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -12,8 +11,7 @@ import (
 )
 
 // This file turns the probes of each group into a Snapshot. Only the groups that are due are evaluated again, and the
-// others keep their part of the last one. Evaluating a group also asks package pathhealth for a judgement, which has
-// the verdict about the cluster and says which targets are condemned (inferred to be down).
+// others keep their part of the last one. states.go evaluates the health of a group.
 
 // groupSnapshot is one group's part of a Snapshot. It is immutable.
 type groupSnapshot struct {
@@ -74,36 +72,6 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 	previous := p.current.Swap(next)
 	close(previous.outdated) // wakes its readers
 	return isPending
-}
-
-// snapshotOf judges a group's results, and returns its part of the next snapshot.
-func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
-	judgement := g.judge(p.health, now)
-	gateways := slices.DeleteFunc(slices.Clone(g.probes), func(probe *targetProbe) bool { return !probe.isGateway() })
-
-	s := &groupSnapshot{results: make([]resultRef, len(gateways))}
-	for i, probe := range gateways {
-		probe.applyJudgement(&judgement)
-		if probe.isCondemned && s.condemned == nil {
-			// Reuse the state of the last snapshot, so that Since stays the same.
-			s.condemned = cmp.Or(g.published.condemned, &State{Status: Down, Since: now, Silent: true, Error: condemnedError})
-		}
-		s.results[i] = resultRef{probe.target, s.stateOf(probe)}
-	}
-
-	s.hosts, s.unresolved = p.hostsOf(g, s.results)
-	areAllNamesKnown := len(s.hosts) == len(g.hosts) // each name has addresses, or is known to be deleted
-	s.isDecided = g.isDecided() && areAllNamesKnown
-
-	s.verdict = new(judgement.ClusterVerdict)
-	s.verdict.IsPartial = g.exceedsCheckQuota()
-	s.verdict.IsFirstRound = g.isInFirstRound(s)
-	s.setStates(gateways, g.checkQuota)
-	s.reuseUnchanged(g.published)
-
-	s.coverage = p.coverageOf(g, s.results)
-	s.coverage.Witnessed = judgement.Witnessed // the owners for which the checks would show the loss of each path
-	return s
 }
 
 // coverageOf says, for reports, how many of a group's targets are down or never checked, and how late a failure is noticed.

@@ -1,15 +1,24 @@
 package probe
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// This file condenses a group's results for the agents. For example, a node with 100 ports, of which one refuses
-// connections, takes two entries: the address is up, and that port is down. Prober.snapshotOf calls setStates.
+// This file turns the results of one cluster's checks into what agents get: the states of its addresses and ports, and
+// a verdict about the cluster. The watcher streams both unchanged, and internal/routing/route/health.go applies them.
+//
+// The states are condensed. For example, a node with 100 ports, of which one refuses connections, takes two entries: the
+// address is up, and that port is down.
+//
+// A cluster may have too many targets to wait until each has failed its own checks. So package pathhealth judges their
+// results together, and may condemn a gateway: infer that it is down, because the other ports of its address, or the
+// other gateways of its path, have stopped replying. That changes only the state that is published, not the probe's own.
 
 // States returns the snapshot as agents get it: the state of each address, those of the ports that differ from it,
 // and a verdict on the health of each cluster.
@@ -30,6 +39,82 @@ func (s *Snapshot) States() *discovery.GatewayStates {
 	}
 	return all
 }
+
+// snapshotOf judges a group's results, and returns its part of the next snapshot.
+func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
+	judgement := g.judge(p.health, now)
+	gateways := slices.DeleteFunc(slices.Clone(g.probes), func(probe *targetProbe) bool { return !probe.isGateway() })
+
+	s := &groupSnapshot{results: make([]resultRef, len(gateways))}
+	for i, probe := range gateways {
+		probe.applyJudgement(&judgement)
+		if probe.isCondemned && s.condemned == nil {
+			// Reuse the state of the last snapshot, so that Since stays the same.
+			s.condemned = cmp.Or(g.published.condemned, &State{Status: Down, Since: now, Silent: true, Error: condemnedError})
+		}
+		s.results[i] = resultRef{probe.target, s.stateOf(probe)}
+	}
+
+	s.hosts, s.unresolved = p.hostsOf(g, s.results)
+	areAllNamesKnown := len(s.hosts) == len(g.hosts) // each name has addresses, or is known to be deleted
+	s.isDecided = g.isDecided() && areAllNamesKnown
+
+	s.verdict = new(judgement.ClusterVerdict)
+	s.verdict.IsPartial = g.exceedsCheckQuota()
+	s.verdict.IsFirstRound = g.isInFirstRound(s)
+	s.setStates(gateways, g.checkQuota)
+	s.reuseUnchanged(g.published)
+
+	s.coverage = p.coverageOf(g, s.results)
+	s.coverage.Witnessed = judgement.Witnessed // the owners for which the checks would show the loss of each path
+	return s
+}
+
+// judge has package pathhealth decide which of the group's paths and addresses work.
+func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
+	in := pathhealth.Input{
+		Observations: make([]*pathhealth.Observation, len(g.probes)),
+		Heartbeat:    g.heartbeat,
+		Period:       h.period(),
+		Notice:       h.FirstVerdict(), // how long it takes to notice a dead target
+		Now:          now,
+		TakesTurns:   g.takesTurns(),
+	}
+	for i, probe := range g.probes {
+		in.Observations[i] = &probe.observed
+	}
+
+	judgement := pathhealth.Judge(in)
+	judgement.Inherit(g.published.verdict) // what was down stays down, if the new results cannot tell
+	return judgement
+}
+
+// applyJudgement updates a gateway with what has been concluded about its address and its path.
+func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
+	lostSince, isLost := j.LostAddresses[p.observed.Addr]
+
+	// When a node comes back, so do the ports that failed with it. At a crowded address, which has more ports than
+	// checks in a period, their own next checks may be many minutes away.
+	hasAddressReturned := p.failedWithAddress && !isLost
+	if hasAddressReturned && p.observed.IsSilent && p.turn.IsCrowded() {
+		p.forgetFailure()
+	}
+
+	// A port that was silent before its address was lost has a fault of its own, which outlasts that of the address.
+	p.failedWithAddress = isLost && p.silences > 0 && p.observed.SilentSince.After(lostSince)
+	p.isCondemned = j.Condemns(&p.observed)
+}
+
+// stateOf returns the state to publish for a probe: its own, unless it is only inferred to be down.
+func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
+	if probe.isCondemned && probe.state.Status != Down {
+		return s.condemned
+	}
+	return probe.state
+}
+
+// condemnedError is the State.Error of a target that is down without failed checks of its own.
+const condemnedError = "inferred: the other checks of its address or its path get no reply"
 
 // The states that agents get for an address or a port that is not up.
 var (

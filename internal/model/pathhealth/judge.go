@@ -20,7 +20,7 @@ type Judgement struct {
 	ClusterVerdict
 	// LostAddresses have the time from which the silence of their ports is that of the whole address.
 	LostAddresses map[netip.Addr]time.Time
-	// Witnessed is that of Coverage.
+	// Witnessed says for whom each path would be down if all its gateways stopped replying.
 	Witnessed map[Path]Scope
 }
 
