@@ -15,13 +15,13 @@ import (
 // is known.
 func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidate) {
 	if s := d.current(); s != nil {
-		_, candidates = s.buildRoutes(e, s.paths.Resolve(nil, e))
+		_, candidates = s.buildRoutes(e, s.view.Resolve(nil, e))
 	}
 	return candidates
 }
 
 // buildRoutes returns the route to each cluster that exports a service, and that cluster as a candidate.
-func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []locality.Candidate) {
+func (s *state) buildRoutes(e *discovery.Entry, paths []route.Route) ([]Route, []locality.Candidate) {
 	routes := make([]Route, len(e.Candidates))
 	candidates := make([]locality.Candidate, len(e.Candidates))
 	hasClosedPorts := false
@@ -42,8 +42,8 @@ func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []
 
 // candidateOf returns an export as a candidate, with the health and the lowest round-trip time of its hops: the
 // addresses of its gateways or tunnel.
-func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, path *route.Path) locality.Candidate {
-	c := s.paths.Record(export.Cluster)
+func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, path *route.Route) locality.Candidate {
+	c := s.view.Record(export.Cluster)
 	service := export.Service
 	out := locality.Candidate{
 		Cluster:   c.Name,

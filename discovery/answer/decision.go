@@ -78,8 +78,8 @@ func (d *Decider) Decide(e *discovery.Entry) *Decision {
 	}
 
 	viewer := d.viewer(s)
-	var buffer [4]route.Path // saves an allocation for the names that are decided for each query
-	routes, candidates := s.buildRoutes(e, s.paths.Resolve(buffer[:0], e))
+	var buffer [4]route.Route // saves an allocation for the names that are decided for each query
+	routes, candidates := s.buildRoutes(e, s.view.Resolve(buffer[:0], e))
 	decision := s.decide(&viewer, e, routes, candidates)
 
 	decision.generation = s.generation

@@ -123,7 +123,7 @@ type explainer struct {
 	entry       *discovery.Entry
 
 	// These are in the order of the entry's candidates.
-	paths      []route.Path
+	paths      []route.Route
 	routes     []Route
 	candidates []locality.Candidate
 
@@ -136,11 +136,11 @@ func (d *Decider) newExplainer(s *state, viewer discovery.Viewer, e *discovery.E
 	ex := explainer{decider: d, state: s, viewer: viewer, isElsewhere: viewer.Cluster != s.viewer.Cluster, entry: e}
 	if ex.isElsewhere {
 		there := *s
-		there.paths = s.paths.From(&viewer)
+		there.view = s.view.From(&viewer)
 		ex.state = &there
 	}
 
-	ex.paths = ex.state.paths.Resolve(nil, e)
+	ex.paths = ex.state.view.Resolve(nil, e)
 	ex.routes, ex.candidates = ex.state.buildRoutes(e, ex.paths)
 	if ex.isElsewhere { // round-trip times are measured from the local cluster
 		for i := range ex.candidates {

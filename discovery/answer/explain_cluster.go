@@ -145,7 +145,7 @@ func (ex *explainer) problemOf(cluster int, o outcome) string {
 	// The exposure is what the exporting cluster offers to remote clients. It may have a problem, such as "it has no
 	// gateway", or just a note, such as "its gateways listen on port 30080 instead of 80".
 	c := &ex.candidates[cluster]
-	exposure := ex.state.paths.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
+	exposure := ex.state.view.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
 	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIPFor(cluster) == nil
 	if getsGateway && exposure.Note != "" {
 		return exposure.Note + ": " + remedyUseSRV
@@ -172,7 +172,7 @@ func (ex *explainer) explainAllowedClients(cluster int, x *Explained) {
 	}
 
 	restriction := "for clients in " + strings.Join(export.Service.Clients, ", ") + " only"
-	if ex.state.paths.IsHidden(export) { // the viewer's whole cluster is excluded, so no other rule matters
+	if ex.state.view.IsHidden(export) { // the viewer's whole cluster is excluded, so no other rule matters
 		x.Rule = restriction
 	} else {
 		x.Rule += "; " + restriction

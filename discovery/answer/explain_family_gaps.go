@@ -84,8 +84,8 @@ func (s *state) mayLackFamily(e *discovery.Entry, f family) bool {
 
 // anyPathFailsOrLacks reports whether the path to some cluster fails its checks in one family, or lacks a needed one.
 func (s *state) anyPathFailsOrLacks(e *discovery.Entry, needed ...family) bool {
-	var buffer [4]route.Path
-	for _, p := range s.paths.Resolve(buffer[:0], e) {
+	var buffer [4]route.Route
+	for _, p := range s.view.Resolve(buffer[:0], e) {
 		if p.HasFailedFamily {
 			return true
 		}
@@ -105,7 +105,7 @@ func (s *state) anyExportPublishes(e *discovery.Entry, f family) bool {
 // publishesFamily reports whether an export has any address of a family, whether or not clients can use it.
 func (s *state) publishesFamily(c discovery.Candidate, f family) bool {
 	isInFamily := func(addr netip.Addr) bool { return familyOf(addr.Unmap()) == f }
-	for _, g := range s.paths.Classify(c).Gateways {
+	for _, g := range s.view.Classify(c).Gateways {
 		resolved, _ := s.gateways.Host(c.Cluster, g.Hostname)
 		if slices.ContainsFunc(g.Addresses, isInFamily) || slices.ContainsFunc(resolved, isInFamily) {
 			return true

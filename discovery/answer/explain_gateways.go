@@ -50,7 +50,7 @@ func (s *state) countGateways(c *discovery.Cluster, gateways []discovery.Gateway
 
 	up, unknown := 0, 0
 	for i := range gateways {
-		hops := s.paths.GatewayHops(c, &gateways[i])
+		hops := s.view.GatewayHops(c, &gateways[i])
 		switch {
 		case slices.ContainsFunc(hops, isUp):
 			up++

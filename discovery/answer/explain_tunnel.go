@@ -16,7 +16,7 @@ import (
 
 // describeTunnelHops returns the addresses of the remote tunnel, or the relays on the way to it. via lists those
 // relays, separated by commas, and is "" if there are none.
-func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) {
+func describeTunnelHops(path *route.Route, r *Route) (hops []string, via string) {
 	if r.Reach != locality.ByTunnel {
 		return nil, ""
 	}
@@ -38,7 +38,7 @@ func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) str
 		return prefix + "which accepts only clients inside a cluster"
 	case viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return prefix + "and clients need a virtual IP for that: remove `import.virtualIPs: never` from watcher.yaml"
-	case len(s.paths.Local().Tunnel) == 0:
+	case len(s.view.Local().Tunnel) == 0:
 		return prefix + "and no virtual IP of " + viewer.Cluster + " routes to it: " +
 			"if there is no tunnel in " + viewer.Cluster + ", " + finding.RemedyTunnel
 	case len(key) > MaxMemberKey:

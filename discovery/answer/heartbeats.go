@@ -44,7 +44,7 @@ func seemsLost(c locality.Candidate) bool { return c.Health.Evidence == pathheal
 // hasLiveExport reports whether clients have an export to fail over to: one that is not drained, has serving endpoints,
 // is reachable, and is not merely assumed to be up.
 func (s *state) hasLiveExport(e *discovery.Entry) bool {
-	for i, path := range s.paths.Resolve(nil, e) {
+	for i, path := range s.view.Resolve(nil, e) {
 		c := s.candidateOf(e.Candidates[i], path.Reach, &path)
 		isDrained := c.Spare
 		hasEndpoints := e.Candidates[i].Service.Serving() > 0

@@ -58,7 +58,7 @@ func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 }
 
 // routeOf converts a path to a route. A route through the tunnel has no address, because clients get the virtual IP.
-func routeOf(p *route.Path) Route {
+func routeOf(p *route.Route) Route {
 	switch p.Reach {
 	case locality.ByService, locality.ByEndpoint:
 		r := NewRoute(p.Reach, p.Addrs)

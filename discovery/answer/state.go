@@ -44,7 +44,7 @@ type state struct {
 	policies *locality.Policies
 	health   map[string]clusterHealth // by cluster
 	taken    discovery.Taken          // remote addresses that conflict with something in the local cluster
-	paths    *route.View
+	view     *route.View
 	rules    func() httprule.Set // for per-request routing
 }
 
@@ -127,7 +127,7 @@ func (t *tracker) updateLocked() *state {
 	}
 
 	live := route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Taken: s.taken}
-	s.paths = route.New(viewer, *s.records, live)
+	s.view = route.New(viewer, *s.records, live)
 	s.health = healthOf(s.gateways, old.health)
 
 	s.generation = old.generation
@@ -148,10 +148,15 @@ func (s *state) givesSameDecisions(old *state) bool {
 		maps.EqualFunc(s.health, old.health, clusterHealth.equal)
 }
 
-// Paths returns the view that decisions are made from, or nil until the clients' location is known.
-func (t *tracker) Paths() *route.View {
+// Paths is the former name of View.
+//
+// Deprecated: Use View.
+func (t *tracker) Paths() *route.View { return t.View() }
+
+// View returns the view that decisions are made from, or nil until the clients' location is known.
+func (t *tracker) View() *route.View {
 	if s := t.current(); s != nil {
-		return s.paths
+		return s.view
 	}
 	return nil
 }
@@ -159,5 +164,5 @@ func (t *tracker) Paths() *route.View {
 // Fit reports whether clients may be sent to an address of a remote cluster.
 func (t *tracker) Fit(addr netip.Addr) bool {
 	s := t.current()
-	return s != nil && s.paths.Fit(addr)
+	return s != nil && s.view.Fit(addr)
 }

@@ -61,7 +61,7 @@ func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
 // have changed since the cached one.
 func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *serving.Exports {
 	viewer := d.viewer(s)
-	routes, candidates := s.buildRoutes(e, s.paths.Resolve(nil, e))
+	routes, candidates := s.buildRoutes(e, s.view.Resolve(nil, e))
 	decision := s.decide(&viewer, e, routes, candidates)
 
 	// On Kubernetes, a virtual IP can bypass the tunnel while the local Pods have all traffic. Elsewhere it cannot: it is
@@ -95,11 +95,11 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *
 			Ready:      c.Service.Ready(),
 			Serving:    c.Service.Serving(),
 			Total:      c.Service.Total(),
-			Forwarding: s.paths.Forwarding(c, routes[i].Reach, namesCluster),
+			Forwarding: s.view.Forwarding(c, routes[i].Reach, namesCluster),
 			Answers:    decision.actualShare(i, candidates),
 		}
 		if c.Service.Tunnel && c.Cluster != viewer.Cluster {
-			export.Relays = s.paths.Relays(c.Cluster)
+			export.Relays = s.view.Relays(c.Cluster)
 		}
 		for _, p := range c.Service.Ports {
 			if routes[i].isPortClosed(&p) {

@@ -30,7 +30,7 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 	defer p.tableMu.Unlock()
 
 	records := *table.Records()
-	paths := route.Of(table, localCluster)
+	view := route.Of(table, localCluster)
 	for _, c := range records {
 		peer := peers[c.Name]
 		in := clusterInputs{
@@ -47,7 +47,7 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 			continue
 		}
 		p.inputs[c.Name] = in
-		list := collectTargets(table, paths, in) // without mu, so that checks go on meanwhile
+		list := collectTargets(table, view, in) // without mu, so that checks go on meanwhile
 
 		p.mu.Lock()
 		p.setWantedLocked(c.Name, list)

@@ -20,9 +20,9 @@ import (
 // Host names of local or unchecked gateways get CheckNone. The order decides what a limit drops: sets come before the
 // gateways of services, and one port of every address before a second port of any. [Prober.SetTable] checks these and more.
 func Of(table *discovery.Table, localCluster string) (all []Target) {
-	paths := route.Of(table, localCluster)
+	view := route.Of(table, localCluster)
 	for _, cluster := range *table.Records() {
-		for _, t := range collectTargets(table, paths, clusterInputs{record: cluster}).targets {
+		for _, t := range collectTargets(table, view, clusterInputs{record: cluster}).targets {
 			if t.origin.Role == pathhealth.Gateway { // not a sample
 				all = append(all, *t.Target)
 			}
@@ -33,8 +33,8 @@ func Of(table *discovery.Table, localCluster string) (all []Target) {
 
 // targetCollector collects the targets of one cluster.
 type targetCollector struct {
-	in    clusterInputs
-	paths *route.View // says how local clients reach each service
+	in   clusterInputs
+	view *route.View // says how local clients reach each service
 
 	ports gatewayPorts // the targets at gateways so far, without duplicates
 	order checkOrder   // decides which services are checked first
@@ -44,12 +44,12 @@ type targetCollector struct {
 }
 
 // collectTargets lists the targets of one cluster, the most important first.
-func collectTargets(table *discovery.Table, paths *route.View, in clusterInputs) targetList {
+func collectTargets(table *discovery.Table, view *route.View, in clusterInputs) targetList {
 	cluster := in.record
 	c := &targetCollector{
 		in:    in,
-		paths: paths,
-		ports: newGatewayPorts(cluster, paths.Local().Name),
+		view:  view,
+		ports: newGatewayPorts(cluster, view.Local().Name),
 		order: checkOrder{seen: map[ownerAndKind]bool{}},
 	}
 
@@ -73,11 +73,11 @@ func collectTargets(table *discovery.Table, paths *route.View, in clusterInputs)
 
 // addService adds the targets that one service needs.
 func (c *targetCollector) addService(s *discovery.Service) {
-	path := c.paths.Classify(discovery.Candidate{Cluster: c.in.record.Name, Service: s})
+	path := c.view.Classify(discovery.Candidate{Cluster: c.in.record.Name, Service: s})
 	if path.Kind == route.Direct {
 		c.hasDirectService = true
 		if !route.HasExternalEndpoints(s) { // those may outlive the cluster
-			c.endpoints = appendEndpoints(c.endpoints, s, c.paths.Fit)
+			c.endpoints = appendEndpoints(c.endpoints, s, c.view.Fit)
 		}
 	}
 

@@ -49,8 +49,8 @@ func (w *World) needsTunnel(e *discovery.Entry) bool {
 	if !w.hasTunnel() {
 		return false
 	}
-	paths := route.New(w.Viewer, *w.Table.Records(), route.Live{})
-	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
+	view := route.New(w.Viewer, *w.Table.Records(), route.Live{})
+	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return view.Classify(c).NeedsTunnel })
 }
 
 // isImported reports whether the tunnel listens for a key because a Service imports it.
@@ -70,9 +70,9 @@ func (w *World) canUseTunnel(e *discovery.Entry) bool {
 	}
 	strict := *w.Viewer
 	strict.RequireTunnel = true // or an annotation could make the tunnel dial any address that a tenant has chosen
-	paths := route.New(&strict, *w.Table.Records(), route.Live{})
+	view := route.New(&strict, *w.Table.Records(), route.Live{})
 	return w.needsTunnel(e) || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
-		return paths.Forwarding(c, locality.ByGateway, false) == route.None
+		return view.Forwarding(c, locality.ByGateway, false) == route.None
 	})
 }
 
@@ -121,9 +121,9 @@ func (w *World) entry(key discovery.Key) *discovery.Entry {
 // Clusters behind a tunnel don't count.
 func Needed(viewer *discovery.Viewer, records []*discovery.Cluster, e *discovery.Entry) bool {
 	var common []port
-	first, addresses, paths := true, 0, route.New(viewer, records, route.Live{})
+	first, addresses, view := true, 0, route.New(viewer, records, route.Live{})
 	for _, c := range e.Candidates {
-		class := paths.Classify(c)
+		class := view.Classify(c)
 		direct, gateways := class.Kind == route.Direct, class.Gateways
 		if c.Cluster == viewer.Cluster || discovery.FindCluster(records, c.Cluster) == nil || !direct && class.Kind != route.Gateway {
 			continue

@@ -103,7 +103,7 @@ func explainUnknown(table *discovery.Table, importer discovery.Key, value string
 }
 
 func (r *round) refusal(svc *corev1.Service) finding.Finding {
-	return refusal(svc, r.options, hasGateway(r.Table, r.Decider.Paths(), discovery.MakeKey(svc.Namespace, svc.Name)))
+	return refusal(svc, r.options, hasGateway(r.Table, r.Decider.View(), discovery.MakeKey(svc.Namespace, svc.Name)))
 }
 
 // refusal returns why a Service cannot import, or the zero value.
@@ -125,15 +125,15 @@ func refusal(svc *corev1.Service, o Options, hasGateway bool) finding.Finding {
 	return finding.Finding{}
 }
 
-// hasGateway reports whether the local cluster exports a service through a gateway. paths is nil until the cluster is known.
-func hasGateway(table *discovery.Table, paths *route.View, service discovery.Key) bool {
-	if paths == nil {
+// hasGateway reports whether the local cluster exports a service through a gateway. view is nil until the cluster is known.
+func hasGateway(table *discovery.Table, view *route.View, service discovery.Key) bool {
+	if view == nil {
 		return false
 	}
-	s := table.Service(paths.Local().Name, service)
+	s := table.Service(view.Local().Name, service)
 	if s == nil {
 		return false
 	}
-	class := paths.Classify(discovery.Candidate{Cluster: paths.Local().Name, Service: s})
+	class := view.Classify(discovery.Candidate{Cluster: view.Local().Name, Service: s})
 	return class.Entry == route.Gateway && len(class.Gateways) > 0
 }

@@ -217,7 +217,7 @@ func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
 	s := survival.Subject{
 		Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
 		Installation: c.installation, Servers: capability.Servers{HasSelector: true},
-		Health: survival.Health{Paths: c.state.Decider.Paths(), Gateway: c.checksAt, Coverage: c.state.coverage},
+		Health: survival.Health{View: c.state.Decider.View(), Gateway: c.checksAt, Coverage: c.state.coverage},
 	}
 	if own := c.state.Table.Service(c.local, name.Service); own != nil && c.state.Servers != nil {
 		s.Servers, s.Health.Servers = c.state.Servers(name.Service)

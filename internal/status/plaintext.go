@@ -10,15 +10,15 @@ import (
 
 // checkPlaintext notes traffic that bypasses the tunnel, and clusters that security.requireTunnel excludes.
 func (f *findings) checkPlaintext() {
-	paths, local := route.Of(f.state.Table, f.Cluster), discovery.FindCluster(*f.state.Table.Records(), f.Cluster)
+	view, local := route.Of(f.state.Table, f.Cluster), discovery.FindCluster(*f.state.Table.Records(), f.Cluster)
 	if local == nil {
 		return
 	}
 	var exports, mixed []string // local plaintext exports; remote ones of a tunnelled name
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		tunnelled := paths.IsTunnelled(e)
+		tunnelled := view.IsTunnelled(e)
 		for _, c := range e.Candidates {
-			switch class := paths.Classify(c); {
+			switch class := view.Classify(c); {
 			case class.Entry != route.Gateway || len(class.Gateways) == 0:
 			case c.Cluster == f.Cluster && len(local.Tunnel) > 0:
 				exports = append(exports, c.Service.Namespace+"/"+c.Service.Name)

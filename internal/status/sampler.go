@@ -42,10 +42,10 @@ func (s *Server) RunSampler(ctx context.Context) error {
 func (h *handler) scan(state State) {
 	plaintext := map[string]bool{}
 	h.impact.Assess(state.world())
-	paths := route.Of(state.Table, h.about.Cluster)
+	view := route.Of(state.Table, h.about.Cluster)
 	for _, c := range *state.Table.Records() {
 		plaintext[c.Name] = slices.ContainsFunc(state.Table.Shapes(c.Name), func(s discovery.Shape) bool {
-			encrypted, ok := paths.Encrypted(discovery.Candidate{Cluster: c.Name, Service: s.Service})
+			encrypted, ok := view.Encrypted(discovery.Candidate{Cluster: c.Name, Service: s.Service})
 			return ok && !encrypted
 		})
 	}

@@ -27,7 +27,7 @@ func (f *findings) checkTunnels() {
 		f.add(finding.PortInUse, f.Cluster, "bind that process to its own address instead of all addresses",
 			"another process listens on port %d, so clients on this machine can't reach %s", f.state.TakenPorts[service], service)
 	}
-	paths := route.Of(f.state.Table, f.Cluster)
+	view := route.Of(f.state.Table, f.Cluster)
 	never := f.state.VirtualIPs == discovery.VirtualIPsNever // virtual IPs route clients to the tunnel
 	var ours, theirs []string                                // services that can't be reached
 	usesTunnel := false                                      // whether any local service is exported through the tunnel
@@ -36,7 +36,7 @@ func (f *findings) checkTunnels() {
 		for _, c := range e.Candidates {
 			s := c.Service
 			if c.Cluster != f.Cluster {
-				if (never || len(local.Tunnel) == 0) && s.Ready() > 0 && paths.Classify(c).IsTunnelOnly() {
+				if (never || len(local.Tunnel) == 0) && s.Ready() > 0 && view.Classify(c).IsTunnelOnly() {
 					theirs = append(theirs, s.Namespace+"/"+s.Name+" in "+c.Cluster)
 				}
 				continue

@@ -234,7 +234,7 @@ func compareKeys(a, b discovery.Key) int {
 
 func (s *State) describeService(local string, e *discovery.Entry, records []*discovery.Cluster, clusters int) api.Service {
 	namespace, name := e.Key.Split()
-	paths := route.Of(s.Table, local)
+	localView := route.Of(s.Table, local)
 	out := api.Service{Namespace: namespace, Name: name, Clusters: []api.Exported{}}
 	for i, c := range e.Candidates {
 		if clusters > 0 && i == clusters {
@@ -245,7 +245,7 @@ func (s *State) describeService(local string, e *discovery.Entry, records []*dis
 		is := describeExport(c, cluster)
 		if cluster != nil {
 			is.Problem = s.explainUnreachable(local, cluster, c.Service)
-			if encrypted, ok := paths.Encrypted(c); ok {
+			if encrypted, ok := localView.Encrypted(c); ok {
 				is.Encrypted = &encrypted
 			}
 		}

@@ -115,14 +115,14 @@ func (p *prober) start(ctx context.Context, probe report.Probe) *startedProbe {
 
 // run dials only tunnels and local servers, never a gateway, whose address a tenant may have chosen.
 func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult {
-	result, paths := report.ProbeResult{Probe: probe}, p.router.decider.Paths()
-	if paths == nil || p.router.Table.Service(probe.Cluster, probe.Service) == nil {
+	result, view := report.ProbeResult{Probe: probe}, p.router.decider.View()
+	if view == nil || p.router.Table.Service(probe.Cluster, probe.Service) == nil {
 		result.Detail = "the tunnel does not know this export yet: try again"
 		return result
 	}
 	peers := []proxy.Peer{{Cluster: probe.Cluster}}
-	if probe.Cluster != paths.Local().Name {
-		peers = tunnelPeers(paths, probe.Cluster)
+	if probe.Cluster != view.Local().Name {
+		peers = tunnelPeers(view, probe.Cluster)
 	}
 	if len(peers) == 0 {
 		return report.ProbeResult{Probe: probe, Tested: true, Obstacle: serving.NoPath}

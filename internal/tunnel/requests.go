@@ -91,7 +91,7 @@ func (e *export) Admits(c access.Client) bool {
 func (e *export) Servers() []netip.AddrPort {
 	b, s := e.backend, e.backend.Export.Service
 	isBehindClusterIP := !usesPods(s, targetOf(b)) && b.Target.Subset == "" && len(s.ClusterIPs) > 0
-	if isBehindClusterIP || b.Path != route.Local && b.Path != route.Tunnel {
+	if isBehindClusterIP || b.Forwarding != route.Local && b.Forwarding != route.Tunnel {
 		return nil
 	}
 	all, _ := serversOf(s, targetOf(b)) // none after an error

@@ -75,7 +75,7 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 	isHeld := len(tried) > 0 && tried[len(tried)-1].Holds
 	for i := 0; i < len(ranking.Backends) && !isHeld; i++ { // the local cluster is tried however many remote ones come before it
 		b := &ranking.Backends[i]
-		if b.Path == route.Local && b.Obstacle.Rank() < serving.RankNever && !slices.Contains(tried, b) {
+		if b.Forwarding == route.Local && b.Obstacle.Rank() < serving.RankNever && !slices.Contains(tried, b) {
 			tried = append(tried, b)
 		}
 	}
@@ -89,8 +89,8 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 func (r router) observeWith(t func() *proxy.Tunnel) serving.Observer {
 	return func(q serving.Query, b serving.Backend) serving.Obstacle {
 		var links func() []proxy.Peer
-		if b.Path == route.Tunnel {
-			links = func() []proxy.Peer { return tunnelPeers(r.decider.Paths(), b.Cluster) }
+		if b.Forwarding == route.Tunnel {
+			links = func() []proxy.Peer { return tunnelPeers(r.decider.View(), b.Cluster) }
 		}
 		return t().Observe(targetOf(&b), b.Cluster, q.Scope, links)
 	}
@@ -189,11 +189,11 @@ func findPort(s *discovery.Service, to proxy.Target) *discovery.Port {
 
 // peersOf returns where a backend accepts connections: at its cluster's tunnel, or where DNS would send the client.
 func (r router) peersOf(b *serving.Backend) []proxy.Peer {
-	switch b.Path {
+	switch b.Forwarding {
 	case route.Local:
 		return []proxy.Peer{{Cluster: b.Cluster}}
 	case route.Tunnel:
-		return tunnelPeers(r.decider.Paths(), b.Cluster)
+		return tunnelPeers(r.decider.View(), b.Cluster)
 	default:
 		return r.plaintextPeers(b)
 	}
@@ -216,13 +216,13 @@ func (r router) plaintextPeers(b *serving.Backend) (peers []proxy.Peer) {
 }
 
 // tunnelPeers returns addresses of a cluster's tunnel. Those that are down are used if there is no other.
-func tunnelPeers(paths *route.View, cluster string) []proxy.Peer {
-	hops := paths.TunnelHops(cluster)
+func tunnelPeers(view *route.View, cluster string) []proxy.Peer {
+	hops := view.TunnelHops(cluster)
 	if len(hops) > 0 && hops[0].Relay != "" {
-		return relayedPeers(paths, cluster, hops)
+		return relayedPeers(view, cluster, hops)
 	}
 	var up, down []proxy.Peer
-	incarnation := paths.Record(cluster).Incarnation()
+	incarnation := view.Record(cluster).Incarnation()
 	for _, hop := range hops {
 		addr := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()
 		peer := proxy.Peer{Cluster: cluster, Incarnation: incarnation, Addr: addr}
@@ -240,16 +240,16 @@ func tunnelPeers(paths *route.View, cluster string) []proxy.Peer {
 
 // relayedPeers returns the paths to a cluster through relays: one address of each, and then a second one. Relays that fail their
 // health checks come last.
-func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.Peer {
+func relayedPeers(view *route.View, cluster string, hops []route.Hop) []proxy.Peer {
 	var rounds [4][]proxy.Peer
-	incarnation := paths.Record(cluster).Incarnation()
+	incarnation := view.Record(cluster).Incarnation()
 	for _, hop := range hops {
 		first, addrs := 0, []string{""} // the local cluster needs no address
 		if hop.Health == locality.GatewayDown {
 			first = 2
 		}
-		if hop.Relay != paths.Local().Name {
-			addrs = sample(healthyRelayAddresses(paths, hop.Relay))
+		if hop.Relay != view.Local().Name {
+			addrs = sample(healthyRelayAddresses(view, hop.Relay))
 		}
 		for n, addr := range addrs[:min(len(addrs), 2)] {
 			rounds[first+n] = append(rounds[first+n], proxy.Peer{Cluster: cluster, Incarnation: incarnation, Via: hop.Relay, Addr: addr})
@@ -260,9 +260,9 @@ func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.P
 
 // healthyRelayAddresses omits the addresses of a relay that are down, such as those of an IP family that the local cluster lacks,
 // unless all are.
-func healthyRelayAddresses(paths *route.View, relay string) []string {
-	healthy := paths.RelayAddresses(relay)
-	for _, hop := range paths.TunnelHops(relay) {
+func healthyRelayAddresses(view *route.View, relay string) []string {
+	healthy := view.RelayAddresses(relay)
+	for _, hop := range view.TunnelHops(relay) {
 		if hop.Health == locality.GatewayDown {
 			down := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()
 			healthy = slices.DeleteFunc(healthy, func(addr string) bool { return addr == down })
@@ -270,7 +270,7 @@ func healthyRelayAddresses(paths *route.View, relay string) []string {
 	}
 
 	if len(healthy) == 0 {
-		return paths.RelayAddresses(relay)
+		return view.RelayAddresses(relay)
 	}
 	return healthy
 }

@@ -104,7 +104,7 @@ func TestRouterAvoidsRelaysDownAddress(t *testing.T) {
 		Gateways: func() *discovery.GatewayStates { return states },
 	}
 
-	got := tunnelPeers(answer.New(source, slog.New(slog.DiscardHandler)).Paths(), "central")
+	got := tunnelPeers(answer.New(source, slog.New(slog.DiscardHandler)).View(), "central")
 
 	require.Equal(t, []proxy.Peer{{Cluster: "central", Via: "east", Addr: "192.0.2.1:7947"}}, got)
 }

@@ -43,7 +43,7 @@ func buildReverseIndex(l *sharedLink) *reverseIndex {
 		index:        index,
 		localCluster: inputs.viewer.Cluster,
 		addresses:    inputs.addresses,
-		paths:        route.New(inputs.viewer, clusters, route.Live{}), // health does not affect names
+		view:         route.New(inputs.viewer, clusters, route.Live{}), // health does not affect names
 		gatewayAddrs: map[string]map[netip.Addr]bool{},
 	}
 
@@ -77,7 +77,7 @@ type reverseBuilder struct {
 
 	localCluster string
 	addresses    *discovery.GatewayStates // the virtual IPs, and the addresses of gateways with host names; may be nil
-	paths        *route.View              // how clients reach remote clusters, and which addresses are fit for them
+	view         *route.View              // how clients reach remote clusters, and which addresses are fit for them
 
 	gatewayAddrs  map[string]map[netip.Addr]bool // by cluster
 	remoteMembers int                            // counts towards maxRemoteMembers
@@ -99,7 +99,7 @@ func (b *reverseBuilder) addService(e *discovery.Entry) {
 		if c.Service.Kind != discovery.KindHeadless {
 			continue
 		}
-		if isLocal || b.paths.Classify(c).Kind == route.Direct {
+		if isLocal || b.view.Classify(c).Kind == route.Direct {
 			b.addMembers(e.Key, c)
 		}
 	}
@@ -149,7 +149,7 @@ func (b *reverseBuilder) addMembers(key discovery.Key, c discovery.Candidate) {
 
 		rank := rankLocal
 		if isRemote {
-			if b.remoteMembers == maxRemoteMembers || !b.paths.Fit(member.Addr) {
+			if b.remoteMembers == maxRemoteMembers || !b.view.Fit(member.Addr) {
 				continue
 			}
 			rank = rankRemoteMember
@@ -175,7 +175,7 @@ func (b *reverseBuilder) collectGateways(cluster string, gateways []discovery.Ga
 
 // addGateways gives a cluster's gateway addresses the name CLUSTER.gateway.
 func (b *reverseBuilder) addGateways(cluster string, known map[netip.Addr]bool) {
-	addrs := slices.DeleteFunc(slices.Collect(maps.Keys(known)), func(addr netip.Addr) bool { return !b.paths.Fit(addr) })
+	addrs := slices.DeleteFunc(slices.Collect(maps.Keys(known)), func(addr netip.Addr) bool { return !b.view.Fit(addr) })
 	if len(addrs) == 0 {
 		return
 	}

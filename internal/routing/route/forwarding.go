@@ -15,7 +15,7 @@ import (
 //	Gateway  to a gateway, if the export does not use the tunnel
 //	None     nowhere: the tunnel cannot use this export
 //
-// reach says how clients get to the export, as in Path.Reach. pinned means that the client has asked for one particular
+// reach says how clients get to the export, as in Route.Reach. pinned means that the client has asked for one particular
 // cluster, or for one member of a headless service.
 func (v *View) Forwarding(export discovery.Candidate, reach locality.Reach, pinned bool) Kind {
 	c := v.Classify(export)

@@ -22,7 +22,7 @@ import (
 //   - Evidence is ByHeartbeats: the cluster's heartbeats have stopped, and no check tells more. Package answer then
 //     decides whether clients move to another cluster.
 //   - None of these: the verdict adds nothing to the health of the hops.
-func exportHealth(p *Path, verdict *pathhealth.ClusterVerdict, s *discovery.Service) pathhealth.Health {
+func exportHealth(p *Route, verdict *pathhealth.ClusterVerdict, s *discovery.Service) pathhealth.Health {
 	switch {
 	case p.Reach.Remote(): // through a gateway or the tunnel
 		return healthOfHops(p.Hops, verdict, s)
@@ -94,7 +94,7 @@ func healthOfPods(verdict *pathhealth.ClusterVerdict) pathhealth.Health {
 
 // healthOfExternalServers judges an export whose servers are outside its cluster, and which clients reach directly.
 // The watcher checks such servers only if the export also lists them as its gateways.
-func healthOfExternalServers(p *Path, verdict *pathhealth.ClusterVerdict) pathhealth.Health {
+func healthOfExternalServers(p *Route, verdict *pathhealth.ClusterVerdict) pathhealth.Health {
 	if len(p.Hops) == 0 {
 		return pathhealth.Health{}
 	}

@@ -18,7 +18,7 @@ type Hop struct {
 
 	Health locality.Gateway
 	// Evidence says whether Health comes from the hop's own check or from those of similar gateways. It is set only in
-	// the hops of a Path.
+	// the hops of a Route.
 	Evidence pathhealth.Evidence
 
 	RTT time.Duration

@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// Path is how clients reach an export now.
-type Path struct {
+// Route is how clients reach an export now.
+type Route struct {
 	// Reach is the kind of the path, or why there is none.
 	Reach locality.Reach
 	// Addrs are those of a local Service, or of the endpoints on a shared network.
@@ -34,7 +34,7 @@ type Path struct {
 }
 
 // Resolve appends the path to each export of an entry to paths.
-func (v *View) Resolve(paths []Path, e *discovery.Entry) []Path {
+func (v *View) Resolve(paths []Route, e *discovery.Entry) []Route {
 	tunnelOnly := v.viewer.RequireTunnel && v.IsTunnelled(e)
 	paths = slices.Grow(paths, len(e.Candidates))
 	for _, export := range e.Candidates {
@@ -44,14 +44,14 @@ func (v *View) Resolve(paths []Path, e *discovery.Entry) []Path {
 }
 
 // resolve returns the path to one export. key identifies its virtual IP, and tunnelOnly forbids plaintext gateways.
-func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly bool) Path {
+func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly bool) Route {
 	c := v.Classify(export)
 	s := export.Service
 	if c.Kind == Local {
 		return localPath(s)
 	}
 	if v.IsHidden(export) { // the export does not allow clients in the viewer's cluster
-		return Path{Reach: locality.NoAddress}
+		return Route{Reach: locality.NoAddress}
 	}
 
 	// On a shared network, serving endpoints replace the gateways. Their hops are kept for the round-trip time.
@@ -59,7 +59,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	if c.Kind == Direct {
 		addrs := slices.DeleteFunc(s.ServingEndpoints(), func(a netip.Addr) bool { return !v.isSafeAddr(a) })
 		if len(addrs) > 0 {
-			p = Path{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
+			p = Route{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
 		}
 	}
 
@@ -73,15 +73,15 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 }
 
 // localPath returns the path to a service in the viewer's cluster: its ClusterIPs, or else its endpoints.
-func localPath(s *discovery.Service) Path {
+func localPath(s *discovery.Service) Route {
 	if s.Kind == discovery.KindClusterIP && len(s.ClusterIPs) > 0 {
-		return Path{Reach: locality.ByService, Addrs: s.ClusterIPs}
+		return Route{Reach: locality.ByService, Addrs: s.ClusterIPs}
 	}
-	return Path{Reach: locality.ByService, Addrs: s.ServingEndpoints(), Targets: TranslatedPorts(s)}
+	return Route{Reach: locality.ByService, Addrs: s.ServingEndpoints(), Targets: TranslatedPorts(s)}
 }
 
 // gatewayOrTunnelPath returns the path through an export's gateways or tunnel, whichever it offers (c.Entry).
-func (v *View) gatewayOrTunnelPath(key discovery.Key, c Class, s *discovery.Service, tunnelOnly bool) Path {
+func (v *View) gatewayOrTunnelPath(key discovery.Key, c Class, s *discovery.Service, tunnelOnly bool) Route {
 	hops, whyNone := v.serviceHops(c, s)
 	isRemote := !v.isLocal(c.cluster) // a local export gets here if it is an external service with only host names
 	isForbidden := tunnelOnly && c.Entry == Gateway && isRemote
@@ -89,22 +89,22 @@ func (v *View) gatewayOrTunnelPath(key discovery.Key, c Class, s *discovery.Serv
 
 	switch {
 	case isForbidden && mayHaveHops:
-		return Path{Reach: locality.NoTunnel, Excluded: true}
+		return Route{Reach: locality.NoTunnel, Excluded: true}
 	case len(hops) == 0:
-		return Path{Reach: whyNone}
+		return Route{Reach: whyNone}
 	case c.Entry == Tunnel:
 		return v.tunnelPath(key, selectHops(hops, s))
 	}
 
 	// selectHops overwrites hops, so hasFailedFamily must read them first.
-	p := Path{Reach: locality.ByGateway, HasFailedFamily: hasFailedFamily(hops)}
+	p := Route{Reach: locality.ByGateway, HasFailedFamily: hasFailedFamily(hops)}
 	p.Hops = selectHops(hops, s)
 	p.Closed = v.closedPorts(c.cluster.Name, s, p.Hops)
 	return p
 }
 
 // LacksFamily reports whether clients connect to addresses of the export, and none of them is in an IP family.
-func (p *Path) LacksFamily(v6 bool) bool {
+func (p *Route) LacksFamily(v6 bool) bool {
 	isInFamily := func(addr netip.Addr) bool { return addr.Unmap().Is6() == v6 }
 	switch p.Reach {
 	case locality.ByService, locality.ByEndpoint:

@@ -20,7 +20,7 @@ func TestClassifyAgreesWithResolve(t *testing.T) {
 	seen := map[route.Kind]bool{}
 	for seed := range uint64(100) {
 		c := recorded.Generate(t, seed)
-		view := c.Decider.Paths()
+		view := c.Decider.View()
 		c.Table.Scan(func(e *discovery.Entry) bool {
 			for i, p := range view.Resolve(nil, e) {
 				if export := e.Candidates[i]; p.Reach.OK() && export.Service.Ready() > 0 {

@@ -11,11 +11,11 @@ import (
 // the local cluster that stands for one service.
 
 // tunnelPath returns the path over the hops to a remote tunnel. Clients can take it only through their own tunnel.
-func (v *View) tunnelPath(key discovery.Key, hops []Hop) Path {
+func (v *View) tunnelPath(key discovery.Key, hops []Hop) Route {
 	if !v.tunnelListensFor(key) {
-		return Path{Reach: locality.NoTunnel, Hops: hops}
+		return Route{Reach: locality.NoTunnel, Hops: hops}
 	}
-	return Path{Reach: locality.ByTunnel, Hops: hops}
+	return Route{Reach: locality.ByTunnel, Hops: hops}
 }
 
 // tunnelListensFor reports whether the viewer's tunnel has a port to which the service's virtual IP can forward.

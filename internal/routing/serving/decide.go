@@ -46,7 +46,7 @@ type decision struct {
 func (d *decision) addImporter(x *Exports) {
 	im := d.query.Importer
 	ready, toTunnel := im.Ready, im.TunnelPods
-	own := Backend{Target: Target{Service: im.Key}, Cluster: im.Cluster, Port: d.query.Port, Ready: im.Ready, Direct: true, Path: route.Local}
+	own := Backend{Target: Target{Service: im.Key}, Cluster: im.Cluster, Port: d.query.Port, Ready: im.Ready, Direct: true, Forwarding: route.Local}
 	switch {
 	case slices.Contains(d.query.Without, im.Cluster):
 		own.Obstacle = Lost
@@ -178,7 +178,7 @@ func (d *decision) addLeg(x *Exports, b Backend, weight uint32, selects func(*Ex
 func (d *decision) backendOf(x *Exports, i int, b Backend) Backend {
 	e := &x.All[i]
 	b.Cluster, b.Export, b.Index = e.Candidate.Cluster, e, i
-	b.Ready, b.Path, b.Affine = e.Ready, e.Forwarding, x.Affine
+	b.Ready, b.Forwarding, b.Affine = e.Ready, e.Forwarding, x.Affine
 	b.Splits = b.Splits && !e.Candidate.Spare
 	b.Obstacle = d.recordedObstacle(x, &b)
 	if b.Obstacle.Rank() == RankNever {
@@ -209,7 +209,7 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 	isDown := c.IsDown()
 	isAwaited := c.Holds && e.Serving == 0 && !c.Spare
 	isForwarded := b.Direct || d.mayForward(b)
-	isBehindGateway := b.Path != route.None && !isForwarded
+	isBehindGateway := b.Forwarding != route.None && !isForwarded
 	switch {
 	case x.isLost(e, d.query.Without):
 		return Lost
@@ -245,9 +245,9 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 // it reaches other services only locally or through tunnels. The same holds for a subset, which a gateway would not keep to.
 func (d *decision) mayForward(b *Backend) bool {
 	if b.Target.Service != d.query.Service || b.Target.Subset != "" {
-		return b.Path == route.Local || b.Path == route.Tunnel
+		return b.Forwarding == route.Local || b.Forwarding == route.Tunnel
 	}
-	return b.Path != route.None
+	return b.Forwarding != route.None
 }
 
 // barrier returns what keeps the query's clients from a backend, although other clients may reach it.
@@ -258,7 +258,7 @@ func (d *decision) barrier(b *Backend) Obstacle {
 	if im := d.query.Importer; im != nil && im.Blocked != None {
 		return im.Blocked
 	}
-	if b.Path != route.Local && b.Path != route.Tunnel { // only tunnels enforce client rules
+	if b.Forwarding != route.Local && b.Forwarding != route.Tunnel { // only tunnels enforce client rules
 		return None
 	}
 	for _, client := range d.query.Clients {

@@ -25,9 +25,9 @@ type Backend struct {
 	// Share is its part of the name's new connections or requests.
 	Share float64
 	Ready uint32 // endpoints
-	// Direct reports that clients reach it without the local tunnel. Otherwise Path says how the tunnel does.
-	Direct bool
-	Path   route.Kind
+	// Direct reports that clients reach it without the local tunnel. Otherwise Forwarding says how the tunnel does.
+	Direct     bool
+	Forwarding route.Kind
 	// Pinned reports that a rule has chosen the cluster, and Affine that the routing policy keeps each client in one.
 	Pinned, Affine bool
 	// Standby reports that a rule gives it no traffic while another destination of its rank remains.

@@ -34,8 +34,8 @@ type Source interface {
 	// Exports returns nil if no cluster exports the target, or the clients' location is not known yet.
 	Exports(Target) *Exports
 	RequestRules() httprule.Set
-	// Paths returns what Exports finds the paths with. It is nil while the clients' location is not known.
-	Paths() *route.View
+	// View returns what Exports resolves the routes with. It is nil while the clients' location is not known.
+	View() *route.View
 }
 
 // Observer returns what the tunnel has seen against a backend that would otherwise be tried, or None. It must not wait.

@@ -55,7 +55,7 @@ func (w *World) isSuspect(e *discovery.Entry) bool {
 		needsIdentities := o.NoIdentities && len(c.Service.Clients) > 0
 		return w.Troubled[c.Cluster] > 0 || o.Disconnected[c.Cluster] || c.Service.Ready() == 0 || needsIdentities
 	}
-	if paths := w.Source.Paths(); paths != nil && paths.AwaitsVirtualIP(e.Key) {
+	if view := w.Source.View(); view != nil && view.AwaitsVirtualIP(e.Key) {
 		return true
 	}
 
@@ -66,15 +66,15 @@ func (w *World) isSuspect(e *discovery.Entry) bool {
 // isUnresolved reports whether the gateways of an export have only host names without an address. Troubled does not tell: a lookup
 // that never ends, or never starts because of a limit, has not failed.
 func (w *World) isUnresolved(e *discovery.Entry) bool {
-	paths := w.Source.Paths()
+	view := w.Source.View()
 	usesHostNames := func(c discovery.Candidate) bool {
-		return slices.ContainsFunc(paths.Classify(c).Gateways, func(g discovery.Gateway) bool { return g.Hostname != "" })
+		return slices.ContainsFunc(view.Classify(c).Gateways, func(g discovery.Gateway) bool { return g.Hostname != "" })
 	}
-	if paths == nil || !slices.ContainsFunc(e.Candidates, usesHostNames) {
+	if view == nil || !slices.ContainsFunc(e.Candidates, usesHostNames) {
 		return false
 	}
 
-	return slices.ContainsFunc(paths.Resolve(nil, e), func(p route.Path) bool {
+	return slices.ContainsFunc(view.Resolve(nil, e), func(p route.Route) bool {
 		return p.Reach == locality.Unresolved || p.Reach == locality.NoHost
 	})
 }

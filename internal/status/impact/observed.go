@@ -44,11 +44,11 @@ func (o *Observations) Observe(q serving.Query, b serving.Backend) serving.Obsta
 	switch {
 	case o.NoTunnel:
 		return serving.NoLocalTunnel
-	case b.Path == route.Tunnel && o.NoIdentities && !policy.Audit && policy.NeedsIdentity(o.Cluster):
+	case b.Forwarding == route.Tunnel && o.NoIdentities && !policy.Audit && policy.NeedsIdentity(o.Cluster):
 		return serving.Unidentified
 	case deniesImporter && policy.NeedsIdentity(o.Cluster):
 		return serving.Denied
-	case b.Path == route.Tunnel && o.Disconnected[b.Cluster]:
+	case b.Forwarding == route.Tunnel && o.Disconnected[b.Cluster]:
 		return serving.Disconnected
 	}
 	return o.faultOf(b)

@@ -22,7 +22,7 @@ import (
 
 // Health has the results of the watcher's own checks. The zero value has none.
 type Health struct {
-	Paths *route.View
+	View *route.View
 	// Gateway returns those of one address of a remote cluster.
 	Gateway func(cluster string, at netip.AddrPort) []probe.Result
 	// Coverage returns what those of a remote cluster would notice.
@@ -55,7 +55,7 @@ var proofs = map[discovery.Check]string{
 
 // bypassesTunnels reports whether a remote backend is reached at its gateways or its endpoints.
 func bypassesTunnels(b serving.Backend) bool {
-	if b.Export == nil || !b.Direct && b.Path == route.Tunnel { // the local tunnel prefers that to a shared network
+	if b.Export == nil || !b.Direct && b.Forwarding == route.Tunnel { // the local tunnel prefers that to a shared network
 		return false
 	}
 	return b.Export.Candidate.Reach == locality.ByGateway || b.Export.Candidate.Reach == locality.ByEndpoint
@@ -150,13 +150,13 @@ func (p *Plan) remedyForGatewayPort(port uint16) string {
 // gatewayChecks returns the health checks of the addresses and the port that the clients of a remote backend connect to.
 func (p *Plan) gatewayChecks(b serving.Backend) (all []probe.Result) {
 	port := portOf(b)
-	if port == nil || p.Health.Paths == nil {
+	if port == nil || p.Health.View == nil {
 		return nil
 	}
 
 	service := b.Export.Service
 	entry := &discovery.Entry{Key: service.Key(), Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: service}}}
-	path := p.Health.Paths.Resolve(nil, entry)[0]
+	path := p.Health.View.Resolve(nil, entry)[0]
 	for _, hop := range path.Hops {
 		if path.Reach == locality.ByEndpoint && !slices.Contains(path.Addrs, hop.Addr) { // clients do not use that gateway
 			continue

@@ -28,7 +28,7 @@ type notice struct {
 // noticeLoss judges by the checks that are running.
 func (p *Plan) noticeLoss(u *use, b serving.Backend) notice {
 	isSeenByTunnel := !b.Direct && u.query.Port.Protocol == discovery.TCP && !b.Holds
-	if isSeenByTunnel || p.Health.Paths == nil {
+	if isSeenByTunnel || p.Health.View == nil {
 		return notice{}
 	}
 
@@ -44,7 +44,7 @@ func (p *Plan) noticeLoss(u *use, b serving.Backend) notice {
 		remedy = "let the watchers of " + p.Local + " connect to its endpoints"
 	}
 
-	evidence := p.Health.Paths.LossEvidence(discovery.Candidate{Cluster: b.Cluster, Service: b.Export.Service}, coverage)
+	evidence := p.Health.View.LossEvidence(discovery.Candidate{Cluster: b.Cluster, Service: b.Export.Service}, coverage)
 	isUndrained := func(after serving.Backend) bool { return after.Obstacle == serving.None }
 	switch {
 	case evidence == pathhealth.NoEvidence:

@@ -149,7 +149,7 @@ func probeOf(b serving.Backend) (_ report.Probe, impossible string) {
 		return report.Probe{}, onlyTCP
 	case b.Port.Number == 0:
 		return report.Probe{}, noPort
-	case b.Direct || b.Path != route.Tunnel && b.Path != route.Local:
+	case b.Direct || b.Forwarding != route.Tunnel && b.Forwarding != route.Local:
 		return report.Probe{}, "the local tunnel has no listener for it yet"
 	}
 	return report.Probe{Service: b.Target.Service, Subset: b.Target.Subset, Cluster: b.Cluster, Port: b.Port.Number}, ""

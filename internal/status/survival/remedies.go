@@ -93,9 +93,9 @@ func (p *Plan) stepsToTunnel(perRequest bool) string {
 
 	// Both ends need a tunnel.
 	all := p.Installation
-	if paths := p.Health.Paths; paths != nil && all.HasTunnel {
+	if view := p.Health.View; view != nil && all.HasTunnel {
 		all.HasTunnel = hasAny(func(e serving.Export) bool {
-			return !x.IsLocal(&e) && len(paths.Record(e.Candidate.Cluster).Tunnel) > 0
+			return !x.IsLocal(&e) && len(view.Record(e.Candidate.Cluster).Tunnel) > 0
 		})
 	}
 	switch {

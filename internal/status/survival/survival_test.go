@@ -100,7 +100,7 @@ func (s *shop) check() survival.Name {
 	decider := answer.New(answer.Source{
 		Table: table, Viewer: func() *discovery.Viewer { return &s.viewer }, Gateways: func() *discovery.GatewayStates { return states },
 	}, slog.New(slog.DiscardHandler))
-	s.subject.Health = survival.Health{Paths: decider.Paths(), Gateway: func(cluster string, at netip.AddrPort) []probe.Result {
+	s.subject.Health = survival.Health{View: decider.View(), Gateway: func(cluster string, at netip.AddrPort) []probe.Result {
 		target := probe.Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
 		state, isSet := s.gateways[at.String()]
 		if !isSet {

@@ -390,7 +390,7 @@ func (s *simulation) addTunnelled(parts map[netip.Addr]float64, key discovery.Ke
 			continue
 		}
 		only := &discovery.Entry{Key: key, Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: b.Export.Service}}}
-		hops := s.tunnel.Paths().Resolve(nil, only)[0].Hops
+		hops := s.tunnel.View().Resolve(nil, only)[0].Hops
 		for _, hop := range hops {
 			parts[hop.Addr] += part * b.Share / float64(len(hops))
 		}
