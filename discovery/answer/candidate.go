@@ -52,7 +52,7 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, pa
 		Total:     service.Total(),
 		Weight:    service.Weight,
 		Reach:     reach,
-		Freshness: s.liveness.freshness[c.Name],
+		Freshness: s.liveness.Freshness(c.Name),
 		Spare:     c.Drained || service.Drained, // used only if no other cluster can serve
 		Priority:  service.FailoverSettings().Priority,
 		Holds:     service.HoldsClients(), // its failover delay keeps clients from other clusters

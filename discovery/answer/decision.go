@@ -1,12 +1,14 @@
 package answer
 
 import (
+	"cmp"
 	"log/slog"
 	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
@@ -19,7 +21,7 @@ type Decider struct {
 // New returns a Decider for clients in the source's cluster. It detects missing heartbeats only while Run is running.
 func New(source Source, logger *slog.Logger) *Decider {
 	t := &tracker{source: source, logger: logger, deciders: map[discovery.Locality]*Decider{}}
-	t.liveness.Store(&liveness{})
+	t.liveness = cmp.Or(source.Liveness, &liveness.Tracker{})
 	return &Decider{tracker: t}
 }
 

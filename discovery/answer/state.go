@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
@@ -25,6 +26,8 @@ type Source struct {
 	// Heard returns the time of a cluster's last heartbeat, with a monotonic reading. ok is false if there was none
 	// since this process started.
 	Heard func(cluster string) (at time.Time, ok bool)
+	// Liveness is the process's tracker of heartbeats, if something else updates it. Otherwise the Decider has its own.
+	Liveness *liveness.Tracker
 }
 
 // state is what decisions depend on besides the records of a service. It is immutable.
@@ -38,7 +41,7 @@ type state struct {
 	table    *discovery.Table
 	records  *[]*discovery.Cluster
 	gateways *discovery.GatewayStates
-	liveness *liveness
+	liveness *liveness.State
 
 	// What is derived from them.
 	policies *locality.Policies
@@ -54,7 +57,7 @@ type tracker struct {
 	source   Source
 	logger   *slog.Logger
 	latest   atomic.Pointer[state]
-	liveness atomic.Pointer[liveness] // changed by Run only
+	liveness *liveness.Tracker
 
 	mu       sync.Mutex
 	routing  string                          // the policy that was read last; guarded by mu
@@ -98,7 +101,7 @@ func (t *tracker) isCurrent(s *state) bool {
 		s.viewer == t.source.Viewer() &&
 		s.gateways == t.source.Gateways() &&
 		s.records == t.source.Table.Records() &&
-		s.liveness == t.liveness.Load()
+		s.liveness == t.liveness.State()
 }
 
 // updateLocked rebuilds the state from the source.
@@ -106,7 +109,7 @@ func (t *tracker) updateLocked() *state {
 	viewer := t.source.Viewer()
 	old := t.latest.Load()
 	if old == nil {
-		old = &state{liveness: &liveness{}}
+		old = &state{}
 	}
 
 	s := &state{
@@ -115,7 +118,7 @@ func (t *tracker) updateLocked() *state {
 		records:  t.source.Table.Records(),
 		policies: t.compileLocked(viewer.Routing),
 		gateways: t.source.Gateways(),
-		liveness: t.liveness.Load(),
+		liveness: t.liveness.State(),
 		taken:    old.taken,
 		rules:    old.rules,
 	}
@@ -143,7 +146,7 @@ func (s *state) givesSameDecisions(old *state) bool {
 	return s.viewer == old.viewer &&
 		s.records == old.records &&
 		s.policies == old.policies &&
-		maps.Equal(s.liveness.freshness, old.liveness.freshness) &&
+		s.liveness.HasSameFreshness(old.liveness) &&
 		s.gateways.SameAddresses(old.gateways) &&
 		maps.EqualFunc(s.health, old.health, clusterHealth.equal)
 }

@@ -79,9 +79,8 @@ var bandTexts = [Bands + 1]string{
 
 // The names of paths and states in explanations.
 var (
-	reachNames     = map[Reach]string{ByService: "service", ByEndpoint: "endpoint", ByGateway: "gateway", ByTunnel: "tunnel"}
-	gatewayNames   = map[Gateway]string{GatewayUp: "up", GatewayPartly: "partly", GatewayDown: "down"}
-	freshnessNames = map[Freshness]string{Silent: "silent", Frozen: "frozen"}
+	reachNames   = map[Reach]string{ByService: "service", ByEndpoint: "endpoint", ByGateway: "gateway", ByTunnel: "tunnel"}
+	gatewayNames = map[Gateway]string{GatewayUp: "up", GatewayPartly: "partly", GatewayDown: "down"}
 )
 
 // String returns the path's name in explanations.
@@ -89,9 +88,6 @@ func (r Reach) String() string { return cmp.Or(reachNames[r], "none") }
 
 // String returns the state's name in explanations.
 func (g Gateway) String() string { return cmp.Or(gatewayNames[g], "unknown") }
-
-// String returns the state's name in explanations.
-func (f Freshness) String() string { return cmp.Or(freshnessNames[f], "fresh") }
 
 // RoundTrip returns a time as text, "-" if it was not measured. It is always in milliseconds,
 // because dig does not show the µ of a TXT record.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/ledger"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -20,7 +20,7 @@ func (f *findings) checkHeartbeats() {
 	published := false
 	for _, c := range f.Clusters {
 		if c.Name == f.Cluster {
-			published = f.Leading || f.Silent(&c) < locality.SilentAfter
+			published = f.Leading || !liveness.IsSilent(f.Silent(&c))
 			continue
 		}
 		age := f.state.Silent(c.Name)
@@ -80,13 +80,8 @@ func (f *findings) checkRemoteAPIServers() {
 	}
 }
 
-// heartbeatOverdue is when a cluster has missed one, which it sends every 10 s.
-const heartbeatOverdue = 12 * time.Second
-
-// isUnreachable reports whether a remote cluster is silent. If all its health checks fail too, one missed heartbeat is enough.
 func (f *findings) isUnreachable(cluster string) bool {
-	age := f.state.Silent(cluster)
-	return age >= locality.SilentAfter || age >= heartbeatOverdue && f.failsAllChecks(cluster)
+	return liveness.IsUnreachable(f.state.Silent(cluster), func() bool { return f.failsAllChecks(cluster) })
 }
 
 func (f *findings) failsAllChecks(cluster string) bool {

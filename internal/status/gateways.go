@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // checkGatewayHealth reports remote gateways that fail their health checks.
@@ -41,9 +41,9 @@ func (f *findings) checkGatewayHealth() {
 // sendsHeartbeats reports whether a cluster was seen lately, and since its checks began to fail. Heartbeats use connections that are
 // already open.
 func (f *findings) sendsHeartbeats(cluster string) bool {
-	at, heard := f.state.Heard(cluster)
-	return heard && time.Since(at) < locality.SilentAfter &&
-		slices.ContainsFunc(f.state.Checks.Cluster(cluster), func(r probe.Result) bool { return r.Status == probe.Down && at.After(r.Since) })
+	at, _ := f.state.Heard(cluster)
+	failedEarlier := func(r probe.Result) bool { return r.Status == probe.Down && at.After(r.Since) }
+	return liveness.IsRecent(f.state.Heard, cluster, time.Now()) && slices.ContainsFunc(f.state.Checks.Cluster(cluster), failedEarlier)
 }
 
 // tunnelRemedy names the likely cause of a tunnel's failed health checks.

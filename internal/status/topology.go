@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
@@ -84,7 +84,7 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node
 	switch silent := s.Silent(c.Name); {
 	case down > 0 && down == len(checks):
 		n.State, n.Reason = "unreachable", "all health checks fail"
-	case silent >= locality.SilentAfter:
+	case liveness.IsSilent(silent):
 		n.State, n.Reason = "unreachable", fmt.Sprintf("no heartbeat for %s", silent.Round(time.Second))
 	case down > 0:
 		n.State, n.Reason = "degraded", fmt.Sprintf("%d of %d health checks fail", down, len(checks))

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
@@ -118,7 +119,7 @@ func TestAddressesOfOtherFamily(t *testing.T) {
 			node := state.describeNode(discovery.FindCluster(records, "west"), discovery.FindCluster(records, "east"), 1)
 			require.Equal(t, tt.topology, node.State)
 
-			fake.silent = map[string]time.Duration{"east": heartbeatOverdue}
+			fake.silent = map[string]time.Duration{"east": liveness.OverdueAfter}
 			isUnreachable := slices.Contains(problemCodes(assess(state)), finding.ClusterUnreachable)
 			require.Equal(t, tt.topology == "unreachable", isUnreachable, "after one missed heartbeat")
 		})

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/publish"
@@ -124,11 +124,9 @@ func (h *publishedHosts) encodeSettings() string {
 
 // silentClusters returns the remote clusters without a recent heartbeat. That includes those without any, whose records
 // were restored from a saved copy after a restart.
-func silentClusters(all []*discovery.Cluster, local string, lastHeartbeat func(string) (time.Time, bool)) (silent []string) {
+func silentClusters(all []*discovery.Cluster, local string, heard liveness.HeardFunc) (silent []string) {
 	for _, c := range all {
-		at, hasHeartbeat := lastHeartbeat(c.Name)
-		isRecent := hasHeartbeat && time.Since(at) < locality.SilentAfter
-		if c.Name != local && !isRecent {
+		if c.Name != local && !liveness.IsRecent(heard, c.Name, time.Now()) {
 			silent = append(silent, c.Name)
 		}
 	}
@@ -144,7 +142,7 @@ type heartbeats interface {
 
 // freshObservers returns the remote clusters whose sightings are up to date. Sightings are sent when they change, so
 // the last ones are valid while their cluster is alive, has a leader to publish changes, and can be pulled from.
-func freshObservers(reports sighting.Reports, local *config.Config, liveness heartbeats) (fresh []string) {
+func freshObservers(reports sighting.Reports, local *config.Config, remote heartbeats) (fresh []string) {
 	// A private cluster learns from its relays that a remote cluster is alive, but not whether it still has a leader.
 	isPrivate := len(local.Via) > 0
 	if len(reports) == 0 || isPrivate {
@@ -152,11 +150,11 @@ func freshObservers(reports sighting.Reports, local *config.Config, liveness hea
 	}
 
 	const maxAge = sighting.FreshFor - hostSettingsEvery // the result must hold until the next update
-	pullErrors := liveness.Behind()
+	pullErrors := remote.Behind()
 	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
-		at, hasHeartbeat := liveness.Heard(cluster)
+		at, hasHeartbeat := remote.Heard(cluster)
 		isAlive := hasHeartbeat && time.Since(at) < maxAge
-		isUpToDate := isAlive && pullErrors[cluster] == "" && !liveness.IsLeaderless(cluster)
+		isUpToDate := isAlive && pullErrors[cluster] == "" && !remote.IsLeaderless(cluster)
 		if isUpToDate && cluster != local.Cluster {
 			fresh = append(fresh, cluster)
 		}

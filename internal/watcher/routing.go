@@ -46,7 +46,10 @@ func (w *Watcher) initRouting() (err error) {
 
 // answerSource returns the inputs of routing decisions: records, policy, heartbeats and health.
 func (w *Watcher) answerSource() answer.Source {
-	return answer.Source{Table: w.table, Viewer: w.replica.View, Heard: w.replica.Heard, Gateways: w.replica.Gateways}
+	return answer.Source{
+		Table: w.table, Viewer: w.replica.View, Gateways: w.replica.Gateways,
+		Heard: w.replica.Heard, Liveness: w.gateways.Liveness,
+	}
 }
 
 // canServeRemotely reports whether another cluster can serve a service instead of the local one.

@@ -9,10 +9,10 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -156,8 +156,7 @@ func (w *Watcher) outdatedObjects() []kube.Outdated {
 
 // hasOtherLeader reports whether another local watcher leads, which the local cluster's recent heartbeat shows.
 func (w *Watcher) hasOtherLeader() bool {
-	at, hasHeartbeat := w.replica.Heard(w.config.Cluster)
-	return !w.publisher.Publishes() && hasHeartbeat && time.Since(at) <= locality.SilentAfter
+	return !w.publisher.Publishes() && liveness.IsRecent(w.replica.Heard, w.config.Cluster, time.Now())
 }
 
 // isWorkingVirtualIP reports whether o is a virtual IP that has an address and no error.

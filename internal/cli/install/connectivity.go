@@ -10,11 +10,11 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/verify"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 const (
@@ -39,7 +39,7 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		}
 		reachable, alone := map[string]bool{}, true
 		for _, other := range s.Clusters {
-			reachable[other.Name] = other.AgeSeconds != nil && time.Duration(*other.AgeSeconds)*time.Second < locality.SilentAfter
+			reachable[other.Name] = other.AgeSeconds != nil && !liveness.IsSilent(s.Silent(&other))
 			alone = alone && (other.Name == c.Name || !reachable[other.Name])
 		}
 		var missing []string

@@ -19,10 +19,10 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -253,7 +253,7 @@ func (c *cluster) learnPeers(s *api.Status) {
 		}
 	}
 	c.seesPeers = slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool {
-		return known.Name != c.Name && known.AgeSeconds != nil && s.Silent(&known) < locality.SilentAfter
+		return known.Name != c.Name && known.AgeSeconds != nil && !liveness.IsSilent(s.Silent(&known))
 	})
 }
 

@@ -13,12 +13,12 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -151,7 +151,7 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 			return f.withRetirement(ctx, c, other, c.undoRetirement)
 		case c.isInstance(s.Clusters[i].UID, s.Clusters[i].Instance):
 			return nil
-		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
+		case !liveness.IsSilent(s.Silent(&s.Clusters[i])): // also if this watcher has just started
 			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, "+
 				"or run `isthmus disconnect` on the other", c.Name, c.Context)
 		}

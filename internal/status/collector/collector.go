@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -58,7 +58,7 @@ type Snapshot struct {
 // Outdated returns the tunnel Pods whose tables have missed several heartbeats, in order.
 func (s *Snapshot) Outdated() (pods []netip.AddrPort) {
 	for pod, age := range s.TableAges {
-		if age >= locality.SilentAfter {
+		if liveness.IsSilent(age) {
 			pods = append(pods, pod)
 		}
 	}

@@ -1,10 +1,11 @@
 // Package monitor watches over the health of remote clusters. It gives the table and the state of gossip to a prober, and
 // sends the results to the watcher's agents. It knows neither how checks run nor how their results are used.
 //
-// Start reading at [Monitor.Run]. peers.go follows heartbeats, and usage.go limits the checks that pass through relays.
+// Start reading at [Monitor.Run]. peers.go keeps the gossip addresses, and usage.go limits the checks that pass through relays.
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
@@ -50,6 +52,8 @@ type Config struct {
 // Monitor health-checks remote gateways and sends the results to this watcher's agents.
 type Monitor struct {
 	Prober *probe.Prober
+	// Liveness is the watcher's tracker of heartbeats, which Run updates.
+	Liveness *liveness.Tracker
 
 	cluster string // the local cluster
 	table   *discovery.Table
@@ -57,14 +61,16 @@ type Monitor struct {
 	log     *slog.Logger
 
 	// Only the goroutine of Run uses the rest. A time is zero until its event has happened.
-	usage         usage
-	peers         peers
-	startedAt     time.Time
-	lastPass      time.Time
-	lastScan      time.Time       // when the prober last got the table
-	completeSince time.Time       // when the checks of a complete table began
-	sent          *probe.Snapshot // the results that the agents have
-	isFinal       bool            // the results are no longer preliminary
+	usage          usage
+	peers          peers
+	startedAt      time.Time
+	lastPass       time.Time
+	listeningSince time.Time       // when the process started or was resumed
+	readySince     time.Time       // when the replica was first ready
+	lastScan       time.Time       // when the prober last got the table
+	completeSince  time.Time       // when the checks of a complete table began
+	sent           *probe.Snapshot // the results that the agents have
+	isFinal        bool            // the results are no longer preliminary
 }
 
 // New returns a Monitor that does nothing before Run.
@@ -78,13 +84,14 @@ func New(c Config) (*Monitor, error) {
 	}
 
 	return &Monitor{
-		Prober:  prober,
-		cluster: c.Cluster,
-		table:   c.Table,
-		replica: c.Replica,
-		log:     c.Checks.Logger,
-		usage:   usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
-		peers:   peers{local: c.Cluster, heard: c.Replica.Heard, members: c.Members},
+		Prober:   prober,
+		Liveness: &liveness.Tracker{},
+		cluster:  c.Cluster,
+		table:    c.Table,
+		replica:  c.Replica,
+		log:      c.Checks.Logger,
+		usage:    usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
+		peers:    peers{local: c.Cluster, members: c.Members},
 	}, nil
 }
 
@@ -104,7 +111,9 @@ func (m *Monitor) Run(ctx context.Context) error {
 	pass := func() {
 		now := time.Now()
 		m.allowForSuspension(now)
-		if m.replica.Ready() {
+		isReady := m.replica.Ready()
+		m.updateLiveness(isReady, now)
+		if isReady {
 			m.scanTable(ctx, now)
 		}
 		m.sendResults(now)
@@ -122,10 +131,21 @@ func (m *Monitor) allowForSuspension(now time.Time) {
 		return
 	}
 
-	m.peers.listeningSince = now
+	m.listeningSince = now
 	if !m.completeSince.IsZero() {
 		m.completeSince = m.completeSince.Add(gap - gatewayScanInterval)
 	}
+}
+
+// updateLiveness follows the heartbeats even before the replica is ready, because reports need them.
+func (m *Monitor) updateLiveness(isReady bool, now time.Time) {
+	if isReady {
+		m.readySince = cmp.Or(m.readySince, now)
+	}
+	m.Liveness.Update(liveness.Input{
+		Now: now, Clusters: *m.table.Records(), Local: m.cluster, Heard: m.replica.Heard,
+		ListeningSince: m.listeningSince, ReadySince: m.readySince,
+	})
 }
 
 // scanTable gives the table to the prober: once in each interval, and at once when the table becomes complete.
@@ -140,7 +160,7 @@ func (m *Monitor) scanTable(ctx context.Context, now time.Time) {
 	}
 
 	m.lastScan = now
-	peers := m.peers.update(*m.table.Records(), m.usage.findIdle(ctx), now)
+	peers := m.peers.update(*m.table.Records(), m.Liveness.State(), m.usage.findIdle(ctx))
 	m.Prober.SetTable(m.table, m.cluster, peers)
 }
 

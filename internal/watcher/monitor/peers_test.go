@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -12,11 +11,11 @@ import (
 
 func TestSuccessorInheritsNoGossipAddress(t *testing.T) {
 	members := []replica.Peer{{Cluster: "east", Addr: "192.0.2.1:7946"}}
-	p := peers{heard: func(string) (time.Time, bool) { return time.Now(), true }, members: func() []replica.Peer { return members }}
+	p := peers{members: func() []replica.Peer { return members }}
 	blue, green := []*discovery.Cluster{{Name: "east", UID: "blue"}}, []*discovery.Cluster{{Name: "east", UID: "green"}}
-	p.update(blue, nil, time.Now())
+	p.update(blue, nil, nil)
 
 	members = nil
-	require.NotEmpty(t, p.update(blue, nil, time.Now())["east"].Gossip)
-	require.Empty(t, p.update(green, nil, time.Now())["east"].Gossip)
+	require.NotEmpty(t, p.update(blue, nil, nil)["east"].Gossip)
+	require.Empty(t, p.update(green, nil, nil)["east"].Gossip)
 }

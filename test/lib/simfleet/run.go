@@ -221,10 +221,10 @@ func (s *simulation) startWatcher(cluster int) {
 	}
 	if cluster == localCluster {
 		w.RememberIn(s)
-		source := answer.Source{Table: table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}
+		checks := s.newMonitor(w, table)
+		source := answer.Source{Table: table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard, Liveness: checks.Liveness}
 		decider := answer.New(source, discard)
 		plan := func(ctx context.Context) error { return s.planVirtualIPs(ctx, w, table, decider) }
-		checks := s.newMonitor(w, table)
 		parts = append(parts, checks.Run, decider.Run, plan)
 		parts = append(parts, w.reporters(host, source, decider, checks.Prober)...)
 	}

@@ -82,7 +82,7 @@ var layers = []string{
 		"internal/publish internal/routing/istio internal/routing/capability internal/routing/rulecheck",
 	"internal/routing/serving",
 	"internal/routing internal/failover/routedsvc discovery/locality",
-	"discovery internal/model/ledger",
+	"discovery internal/model/ledger internal/model/liveness",
 	"internal/model internal/routing/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 	"internal/pkg",
 }

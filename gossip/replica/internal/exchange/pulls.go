@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -22,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 const (
@@ -288,7 +288,7 @@ func (x *Exchange) Heads(req *wire.HeadsRequest, stream grpc.ServerStreamingServ
 			return notFound(req.Cluster)
 		}
 		heads = []*part.Head{h}
-		if at, isHeard := x.Store.Heard(req.Cluster); isHeard && time.Since(at) < locality.SilentAfter {
+		if liveness.IsRecent(x.Store.Heard, req.Cluster, time.Now()) {
 			_ = stream.SetHeader(metadata.Pairs(rpc.AliveHeader, "true")) // it fails only after a message
 		}
 	}

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // Twins are clusters whose configurations declare the same name and uid, such as a blue and a green cluster that were
@@ -44,11 +44,11 @@ func (n *Name) takenByTwin() error {
 
 	// The twin has priority, but only while it is alive. A head that is older than ours does not prove that: any peer
 	// can replay it, and a live twin would take an epoch above ours.
-	isAlive := twinHead.NewerThan(localHead) && time.Since(twin.seenAt) < locality.SilentAfter
+	isAlive := twinHead.NewerThan(localHead) && !liveness.IsSilent(time.Since(twin.seenAt))
 	if !isAlive {
 		return nil
 	}
-	remedy := fmt.Sprintf("this cluster takes over if that one is silent for %s, or is retired", locality.SilentAfter)
+	remedy := fmt.Sprintf("this cluster takes over if that one is silent for %s, or is retired", liveness.SilentAfter)
 	return &TakenError{twin.conflict, remedy}
 }
 

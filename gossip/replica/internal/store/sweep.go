@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 const (
@@ -89,7 +89,7 @@ func (w *Sweeper) Sweep() (gone []Dropped) {
 func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone []string) {
 	seen := w.measureReachability(now, forget)
 	wasPartitioned := w.Partitioned
-	_, w.Partitioned = locality.Judge(seen.ages) // whether most remote clusters became unreachable together
+	_, w.Partitioned = liveness.Judge(seen.ages) // whether most remote clusters became unreachable together
 
 	switch {
 	case w.isOnlyRemoteDead(seen):
@@ -120,7 +120,7 @@ func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) (seen
 	for name, c := range w.Store.clusters.Range {
 		age := now.Sub(c.lastActivity())
 		if w.Store.isLocal(name) {
-			seen.seesLocalLeader = age < locality.SilentAfter
+			seen.seesLocalLeader = !liveness.IsSilent(age)
 			continue
 		}
 		if !c.state.Load().isActive() { // retired clusters send no heartbeats

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // Twins are clusters whose configurations declare the same name and uid, such as a blue and a green cluster that were
@@ -22,7 +22,7 @@ func checkTwin(current *state, h *part.Head) error {
 	stored, incoming := TenureOf(current.head.Head), TenureOf(h.Head)
 
 	// Only the age of the stored head shows whether its cluster is alive: both twins renew cluster.lastSeen.
-	isStoredUnreachable := time.Since(current.receivedAt) >= locality.SilentAfter
+	isStoredUnreachable := liveness.IsSilent(time.Since(current.receivedAt))
 	isEitherRetired := current.head.Retired || h.Retired
 	mayReplace := isStoredUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
 	if mayReplace && h.Epoch > current.head.Epoch {
