@@ -1,15 +1,10 @@
 package answer
 
 import (
-	"time"
-
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
-
-// A candidate is what package locality needs to know about one export: its location, its endpoints and its health.
 
 // Candidates returns what Decide passes to package locality, in the entry's order, or nil until the clients' location
 // is known.
@@ -20,79 +15,28 @@ func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidat
 	return candidates
 }
 
-// buildRoutes returns the route to each cluster that exports a service, and that cluster as a candidate.
-func (s *state) buildRoutes(e *discovery.Entry, paths []route.Route) ([]Route, []locality.Candidate) {
+// buildRoutes returns the addresses of each cluster that exports a service, and that cluster as a candidate for package
+// locality. It adds the round-trip times, and leaves the health as package route has judged it.
+func (s *state) buildRoutes(e *discovery.Entry, resolved []route.Route) ([]Route, []locality.Candidate) {
 	routes := make([]Route, len(e.Candidates))
 	candidates := make([]locality.Candidate, len(e.Candidates))
 	hasClosedPorts := false
-	for i := range paths {
-		routes[i] = routeOf(&paths[i])
-		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, &paths[i])
+	for i := range resolved {
+		routes[i] = routeOf(&resolved[i])
 		hasClosedPorts = hasClosedPorts || routes[i].closedPorts != nil
+
+		c := &candidates[i]
+		*c = resolved[i].Candidate
+		c.Reach = routes[i].Reach // NoAddress if it has none that DNS can return
+		c.RTT, c.Band = s.latencies[c.Cluster].measure(&resolved[i], e.Candidates[i].Service)
 	}
 
 	// These steps compare the clusters, so they need all candidates.
 	countServing(e, candidates)
-	s.applyMissingHeartbeats(e, candidates)
 	if hasClosedPorts {
 		reopenUniquePorts(e, routes, candidates) // a port that seems down stays in use if no other cluster serves it
 	}
 	return routes, candidates
-}
-
-// candidateOf returns an export as a candidate, with the health and the lowest round-trip time of its hops: the
-// addresses of its gateways or tunnel.
-func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, path *route.Route) locality.Candidate {
-	c := s.view.Record(export.Cluster)
-	service := export.Service
-	out := locality.Candidate{
-		Cluster:   c.Name,
-		Locality:  c.Locality,
-		Ready:     service.Ready(),
-		Total:     service.Total(),
-		Weight:    service.Weight,
-		Reach:     reach,
-		Freshness: s.liveness.Freshness(c.Name),
-		Spare:     c.Drained || service.Drained, // used only if no other cluster can serve
-		Priority:  service.FailoverSettings().Priority,
-		Holds:     service.HoldsClients(), // its failover delay keeps clients from other clusters
-		Health:    path.Health,
-	}
-
-	for _, h := range path.Hops {
-		out.Gateway = max(out.Gateway, h.Health) // the hops are equally healthy, or never checked
-	}
-
-	health := s.health[c.Name]
-	out.RTT, out.Band = health.lowestLatency(path.Hops)
-
-	// A cluster may have too many addresses to measure them all. The others count as being as near as its nearest.
-	isExternal := service.Kind == discovery.KindExternal
-	isJudgedByOtherGateways := path.Health.Evidence == pathhealth.ByPath
-	if out.RTT == 0 && isJudgedByOtherGateways && !isExternal {
-		out.RTT, out.Band = health.nearest, health.nearestBand
-	}
-	return out
-}
-
-// lowestLatency returns the lowest round-trip time and band (see clusterHealth) among the hops that were measured.
-func (h clusterHealth) lowestLatency(hops []route.Hop) (lowestRTT time.Duration, lowestBand locality.Band) {
-	for _, hop := range hops {
-		if hop.RTT == 0 {
-			continue // not measured
-		}
-		if lowestRTT == 0 || hop.RTT < lowestRTT {
-			lowestRTT = hop.RTT
-		}
-
-		// A band cannot be computed from the time alone, because it also depends on the previous band.
-		band := h.addresses[hop.Measured].band
-		isLowest := lowestBand == locality.NoBand || band < lowestBand
-		if band != locality.NoBand && isLowest {
-			lowestBand = band
-		}
-	}
-	return lowestRTT, lowestBand
 }
 
 // countServing matters for publishNotReadyAddresses, with which an endpoint is ready even if it is not serving, that

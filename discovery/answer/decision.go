@@ -69,7 +69,8 @@ type Decision struct {
 const noCluster = -1
 
 // Decide returns the decision for a service, or nil until the clients' location is known. The decision is cached in
-// the entry until the entry, the policy, or the state of a cluster or gateway changes.
+// the entry until the entry, the policy, or the state of a cluster or gateway changes. serveService in
+// plugin/isthmus/query.go draws a cluster from its plan for each answer.
 func (d *Decider) Decide(e *discovery.Entry) *Decision {
 	s := d.current()
 	if s == nil {

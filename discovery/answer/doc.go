@@ -32,9 +32,9 @@
 //
 // Start reading at [Decider.Decide] in decision.go:
 //
-//  1. state.go provides the routing policy and the health of all clusters.
-//  2. Package route finds the path to each export. route.go turns it into addresses, and candidate.go into the input
-//     of package locality.
+//  1. state.go provides the routing policy, the results of health checks and the heartbeats.
+//  2. Package route finds the route to each export, and judges its health. route.go turns it into addresses, and
+//     candidate.go adds its latency.
 //  3. Package locality makes the plan. plan.go and family.go adjust it if a cluster lacks an IP family, and port.go if
 //     a port is down.
 //

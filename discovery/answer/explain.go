@@ -123,7 +123,7 @@ type explainer struct {
 	entry       *discovery.Entry
 
 	// These are in the order of the entry's candidates.
-	paths      []route.Route
+	resolved   []route.Route
 	routes     []Route
 	candidates []locality.Candidate
 
@@ -140,8 +140,8 @@ func (d *Decider) newExplainer(s *state, viewer discovery.Viewer, e *discovery.E
 		ex.state = &there
 	}
 
-	ex.paths = ex.state.view.Resolve(nil, e)
-	ex.routes, ex.candidates = ex.state.buildRoutes(e, ex.paths)
+	ex.resolved = ex.state.view.Resolve(nil, e)
+	ex.routes, ex.candidates = ex.state.buildRoutes(e, ex.resolved)
 	if ex.isElsewhere { // round-trip times are measured from the local cluster
 		for i := range ex.candidates {
 			ex.candidates[i].RTT = 0

@@ -44,9 +44,9 @@ func (t *tunnelTraffic) correctOutcome(o *outcome, cluster string) {
 func (t *tunnelTraffic) explainUnusedBackend(o *outcome, b serving.Backend) {
 	switch {
 	case b.Obstacle.Rank() == serving.RankEjected:
-		o.ruleOut(reasonEjected, "ejected: "+b.Obstacle.String())
+		o.ruleOut(reasonEjected, "ejected: "+b.Describe())
 	case !b.Obstacle.Works():
-		o.ruleOut(string(b.Obstacle), b.Obstacle.String())
+		o.ruleOut(string(b.Obstacle), b.Describe())
 	case o.In && t.hasHTTPRule(): // DNS selects the cluster, but the tunnel keeps it on standby
 		o.setReason(reasonRule, t.describeHTTPRule()+" prefers other destinations")
 	}
@@ -65,11 +65,11 @@ func (t *tunnelTraffic) explainUsedBackend(o *outcome, b serving.Backend) {
 
 	switch {
 	case isWaitingForPods:
-		o.setReason(reasonFailoverDelay, b.Obstacle.String())
+		o.setReason(reasonFailoverDelay, b.Describe())
 	case isKeptDespiteFailures:
-		o.setReason(reasonFailoverDelay, "its failover delay keeps the clients: "+b.Obstacle.String())
+		o.setReason(reasonFailoverDelay, "its failover delay keeps the clients: "+b.Describe())
 	case b.Obstacle.Rank() == serving.RankEjected:
-		o.setReason(reasonEjected, "ejected, but no alternative: "+b.Obstacle.String())
+		o.setReason(reasonEjected, "ejected, but no alternative: "+b.Describe())
 	case b.Pinned: // the HTTP rule names its cluster or region
 		o.setReason(reasonRule, t.describeHTTPRule())
 	case !o.In: // DNS does not select the cluster

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -59,8 +58,8 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 		Reason:     o.reasonLabel,
 		Rule:       o.ruleText,
 	}
-	if c.IsDown() {
-		x.Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
+	if c.Health.IsDown {
+		x.Evidence = c.Health.Evidence.String()
 	}
 
 	dnsPicksCluster := ex.tunnel == nil && !ex.decision.tunnelPicksCluster()
@@ -77,7 +76,7 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 	ex.decision.explainFamilies(cluster, o, &x)
 
 	// Why, the one-line summary, quotes the rule before explainAllowedClients adds the list of clients to it.
-	tunnelHops, via := describeTunnelHops(&ex.paths[cluster], &ex.routes[cluster])
+	tunnelHops, via := describeTunnelHops(&ex.resolved[cluster], &ex.routes[cluster])
 	x.Via = via
 	x.Why = formatLine(c, o.Verdict, &ex.routes[cluster], tunnelHops, &x)
 	ex.explainAllowedClients(cluster, &x)
@@ -94,7 +93,7 @@ func stateOf(v locality.Verdict) string {
 	return stateStandby
 }
 
-// gatewayState returns the state of the gateways on the path, or "-" if there are none.
+// gatewayState returns the state of the gateways on the route, or "-" if there are none.
 func gatewayState(c locality.Candidate) string {
 	switch c.Reach {
 	case locality.ByGateway, locality.ByTunnel:

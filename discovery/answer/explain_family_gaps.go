@@ -68,7 +68,7 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 		return false
 	case clients == ipfamily.Mixed:
 		// Some clients have only IPv4 and others only IPv6. Once a cluster has IPv6, all need both families.
-		return s.anyExportPublishes(e, ipv6) && s.anyPathFailsOrLacks(e, ipv4, ipv6)
+		return s.anyExportPublishes(e, ipv6) && s.anyRouteFailsOrLacks(e, ipv4, ipv6)
 	default:
 		// IPv4 is enough for dual-stack clients.
 		return s.mayLackFamily(e, ipv4)
@@ -78,19 +78,19 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 // mayLackFamily reports whether some cluster of a service may have no usable address in a family.
 func (s *state) mayLackFamily(e *discovery.Entry, f family) bool {
 	// A reachable cluster has some address, so it can lack one family only if it has the other. That is cheaper to
-	// check than the paths.
-	return s.anyExportPublishes(e, f.other()) && s.anyPathFailsOrLacks(e, f)
+	// check than the routes.
+	return s.anyExportPublishes(e, f.other()) && s.anyRouteFailsOrLacks(e, f)
 }
 
-// anyPathFailsOrLacks reports whether the path to some cluster fails its checks in one family, or lacks a needed one.
-func (s *state) anyPathFailsOrLacks(e *discovery.Entry, needed ...family) bool {
+// anyRouteFailsOrLacks reports whether the route to some cluster fails its checks in one family, or lacks a needed one.
+func (s *state) anyRouteFailsOrLacks(e *discovery.Entry, needed ...family) bool {
 	var buffer [4]route.Route
-	for _, p := range s.view.Resolve(buffer[:0], e) {
-		if p.HasFailedFamily {
+	for _, r := range s.view.Resolve(buffer[:0], e) {
+		if r.HasFailedFamily {
 			return true
 		}
 		for _, f := range needed {
-			if p.LacksFamily(f == ipv6) {
+			if r.LacksFamily(f == ipv6) {
 				return true
 			}
 		}

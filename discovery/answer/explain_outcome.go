@@ -2,10 +2,8 @@ package answer
 
 import (
 	"cmp"
-	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -36,7 +34,10 @@ func (ex *explainer) outcomeOf(cluster int) outcome {
 	o := ex.decision.familyOutcome(cluster)
 	o.Share = ex.decision.actualShare(cluster, ex.candidates)
 	o.reasonLabel = o.Reason.Label()
-	o.ruleText = ruleOf(o.Verdict, c)
+	o.ruleText = o.Rule()
+	if c.Drained { // not an operator's drain: the user asks what happens without this cluster (Question.Without)
+		o.ruleText = serving.Lost.String()
+	}
 
 	if ex.tunnel != nil { // the clients use the tunnel, which may choose differently than DNS
 		ex.tunnel.correctOutcome(&o, c.Cluster)
@@ -85,29 +86,4 @@ func (o *outcome) ruleOut(label, text string) {
 func (o *outcome) setReason(label, text string) {
 	o.reasonLabel = cmp.Or(label, o.reasonLabel)
 	o.ruleText = cmp.Or(text, o.ruleText)
-}
-
-// ruleOf returns the text of a verdict's rule. It rewords the cases that package locality does not know about.
-func ruleOf(v locality.Verdict, c *locality.Candidate) string {
-	// A cluster can count as down without a failed check of this service's gateway, for example because similar gateways
-	// of that cluster have failed (ByPath). The text then names that evidence.
-	isPathDown := c.IsDown() && c.Health.Evidence == pathhealth.ByPath
-	isFailureInferred := (c.Health.IsDown || isPathDown) && v.Reason.FailsChecks()
-	isAboutChecks := v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked
-
-	switch {
-	case c.Drained: // not an operator's drain: the user asks what happens without this cluster (Question.Without)
-		return serving.Lost.String()
-	case c.Holds && c.Ready == 0 && v.In: // a failover delay keeps it selected without a ready endpoint
-		return serving.Awaited.String()
-	case isFailureInferred && v.In:
-		return c.Health.Evidence.Failure() + ", but no alternative"
-	case isFailureInferred:
-		return c.Health.Evidence.Failure()
-	case seemsLost(*c) && c.Health.KeepsTier && v.In:
-		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
-	case c.Reach == locality.ByTunnel && isAboutChecks:
-		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
-	}
-	return v.Rule()
 }

@@ -48,7 +48,7 @@ func (t *tunnelTraffic) explainRequest() *Request {
 			Cluster:  b.Cluster,
 			State:    stateOut,
 			Share:    b.Share,
-			Obstacle: b.Obstacle.String(),
+			Obstacle: b.Describe(),
 		}
 		switch {
 		case b.Share > 0:

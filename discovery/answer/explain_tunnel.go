@@ -11,20 +11,20 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// This file explains the path to a cluster that is reached through the tunnel, or why clients cannot take it. They
+// This file explains the route to a cluster that is reached through the tunnel, or why clients cannot take it. They
 // enter the tunnel at a virtual IP in the local cluster: see tunnel.go.
 
 // describeTunnelHops returns the addresses of the remote tunnel, or the relays on the way to it. via lists those
 // relays, separated by commas, and is "" if there are none.
-func describeTunnelHops(path *route.Route, r *Route) (hops []string, via string) {
+func describeTunnelHops(resolved *route.Route, r *Route) (hops []string, via string) {
 	if r.Reach != locality.ByTunnel {
 		return nil, ""
 	}
 
-	for _, hop := range path.Hops {
+	for _, hop := range resolved.Hops {
 		hops = append(hops, cmp.Or(hop.Relay, hop.Addr.Unmap().String()))
 	}
-	if path.Hops[0].Relay != "" {
+	if resolved.Hops[0].Relay != "" {
 		via = strings.Join(hops, ",")
 	}
 	return hops, via

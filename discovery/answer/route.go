@@ -57,19 +57,19 @@ func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	return r
 }
 
-// routeOf converts a path to a route. A route through the tunnel has no address, because clients get the virtual IP.
-func routeOf(p *route.Route) Route {
-	switch p.Reach {
+// routeOf converts a route to the form that DNS answers need. A route through the tunnel has no address, because clients get the virtual IP.
+func routeOf(resolved *route.Route) Route {
+	switch resolved.Reach {
 	case locality.ByService, locality.ByEndpoint:
-		r := NewRoute(p.Reach, p.Addrs)
-		r.targetPorts = p.Targets
+		r := NewRoute(resolved.Reach, resolved.Addrs)
+		r.targetPorts = resolved.Targets
 		return r
 	case locality.ByGateway:
-		r := gatewayRoute(p.Hops, p.Closed)
-		r.hasFailedFamily = p.HasFailedFamily
+		r := gatewayRoute(resolved.Hops, resolved.Closed)
+		r.hasFailedFamily = resolved.HasFailedFamily
 		return r
 	default:
-		return Route{Reach: p.Reach, isExcluded: p.Excluded}
+		return Route{Reach: resolved.Reach, isExcluded: resolved.Excluded}
 	}
 }
 
@@ -83,7 +83,7 @@ func gatewayRoute(hops []route.Hop, closedPorts []uint16) Route {
 	}
 
 	r := NewRoute(locality.ByGateway, addrs)
-	r.gatewayPort = hops[0].Gateway.Port // all hops of a path use the same ports
+	r.gatewayPort = hops[0].Gateway.Port // all hops of a route use the same ports
 	r.closedPorts = closedPorts
 	if weightsDiffer {
 		r.weighted = groupByGateway(hops, addrs)

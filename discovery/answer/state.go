@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
@@ -44,11 +45,11 @@ type state struct {
 	liveness *liveness.State
 
 	// What is derived from them.
-	policies *locality.Policies
-	health   map[string]clusterHealth // by cluster
-	taken    discovery.Taken          // remote addresses that conflict with something in the local cluster
-	view     *route.View
-	rules    func() httprule.Set // for per-request routing
+	policies  *locality.Policies
+	latencies map[string]clusterLatency // by cluster
+	taken     discovery.Taken           // remote addresses that conflict with something in the local cluster
+	view      *route.View
+	rules     func() httprule.Set // for per-request routing
 }
 
 // tracker maintains the current state. Changes in the source apply from the next query; Run detects missing
@@ -129,9 +130,9 @@ func (t *tracker) updateLocked() *state {
 		s.taken = discovery.ParseTaken(viewer.Taken)
 	}
 
-	live := route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Taken: s.taken}
+	live := route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Liveness: s.liveness, Taken: s.taken}
 	s.view = route.New(viewer, *s.records, live)
-	s.health = healthOf(s.gateways, old.health)
+	s.latencies = latenciesOf(s.gateways, old.latencies)
 
 	s.generation = old.generation
 	if !s.givesSameDecisions(old) {
@@ -148,7 +149,15 @@ func (s *state) givesSameDecisions(old *state) bool {
 		s.policies == old.policies &&
 		s.liveness.HasSameFreshness(old.liveness) &&
 		s.gateways.SameAddresses(old.gateways) &&
-		maps.EqualFunc(s.health, old.health, clusterHealth.equal)
+		maps.EqualFunc(verdictsOf(s.gateways), verdictsOf(old.gateways), (*pathhealth.ClusterVerdict).Equal) &&
+		maps.EqualFunc(s.latencies, old.latencies, clusterLatency.differsOnlyByJitter)
+}
+
+func verdictsOf(gateways *discovery.GatewayStates) map[string]*pathhealth.ClusterVerdict {
+	if gateways == nil {
+		return nil
+	}
+	return gateways.Verdicts
 }
 
 // Paths is the former name of View.

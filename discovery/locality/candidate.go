@@ -15,11 +15,11 @@ type Candidate struct {
 	Ready, Total uint32 // endpoints; a Total below Ready counts as Ready
 	Weight       uint32 // per ready endpoint, relative to other clusters; 0 means 1
 
-	// Reach is the path from the viewer to the cluster.
+	// Reach is the kind of route from the viewer to the cluster.
 	Reach Reach
 	// Gateway is the result of the health checks. It is used only if Reach is ByGateway or ByTunnel.
 	Gateway Gateway
-	// Health can mark the path as down regardless of Gateway, for example because neighbouring gateways are down.
+	// Health can mark the candidate as down regardless of Gateway, for example because neighbouring gateways are down.
 	Health pathhealth.Health
 	// Freshness indicates whether the candidate's record may be stale. It is ignored for the local cluster, whose
 	// watchers deliver all records.
@@ -44,7 +44,7 @@ type Candidate struct {
 	Holds bool
 }
 
-// IsDown reports whether the path to the candidate is down, according to Gateway or Health.
+// IsDown reports whether the candidate is down, according to Gateway or Health.
 func (c *Candidate) IsDown() bool {
 	isGatewayDown := c.Reach.Remote() && c.Gateway == GatewayDown
 	return c.Health.IsDown || isGatewayDown
@@ -71,7 +71,7 @@ func (c *Candidate) endpoints() (ready, total uint64) {
 // Reach is how a viewer reaches a candidate, or why it can't.
 type Reach uint8
 
-// The paths to a candidate, and the reasons why there is none.
+// The routes to a candidate, and the reasons why there is none.
 const (
 	NoAddress    Reach = iota // the record has no address that the viewer can use
 	NoGateway                 // on another network, without a gateway
@@ -89,7 +89,7 @@ const (
 // OK reports whether the candidate is reachable.
 func (r Reach) OK() bool { return r >= ByService && r < reachUnknown }
 
-// Remote reports whether the path goes through a remote cluster's gateway or tunnel.
+// Remote reports whether the route goes through a remote cluster's gateway or tunnel.
 func (r Reach) Remote() bool { return r == ByGateway || r == ByTunnel }
 
 // Gateway is the state of a candidate's best gateway, according to health checks from the viewer's cluster.

@@ -4,6 +4,8 @@ import "math"
 
 // This file is the step of Decide that selects the clusters which may get answers, regardless of how near they are.
 // They are the least impaired ones, so even a cluster whose gateway is down gets answers if there is no better one.
+// Each candidate comes with its Health, from internal/routing/route/health.go. The result ends in a [Plan], which
+// discovery/answer/decision.go keeps for the DNS answers.
 //
 // A service's owner can also order its clusters with isthmus.dev/priority (Candidate.Priority), the lowest number
 // first. Only one number is active at a time, because a database and its standby must not both get clients.
@@ -11,7 +13,7 @@ import "math"
 // In this example, priority 2 is active, because the only cluster with priority 1 is down:
 //
 //	cluster   priority   impairment   role
-//	west      1          pathDown     roleOut
+//	west      1          down         roleOut
 //	east      2          unimpaired   roleEligible
 //	north     3          unimpaired   roleOutranked
 
@@ -23,7 +25,7 @@ const (
 	checkPending                 // its gateway has not been checked yet
 	drainedByOperator            // it should get answers only if no healthy cluster is left
 	mainPortDown                 // its gateway is up on secondary ports only
-	pathDown                     // it fails its health checks
+	down                         // it fails its health checks
 	downAndSilent                // it fails its health checks and sends no heartbeats
 	unusable                     // it never gets answers, for example because it has no address
 )
@@ -100,7 +102,7 @@ func (c *Candidate) impairment(isSilent bool) impairment {
 	case c.IsDown() && isSilent:
 		return downAndSilent
 	case c.IsDown():
-		return pathDown
+		return down
 	case usesGateway && c.Gateway == GatewayPartly:
 		return mainPortDown
 	case c.isDrainedByOperator():

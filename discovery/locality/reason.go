@@ -58,6 +58,15 @@ var reasons = [Reasons]struct{ text, label string }{
 	ReasonNoTunnel:   {"no local tunnel", "no_tunnel"},
 }
 
+// tunnelTexts replace the texts that name a gateway, for a candidate behind the tunnel.
+var tunnelTexts = map[Reason]string{
+	ReasonPanic:      "tunnel down, but no alternative",
+	ReasonLastResort: "no heartbeat and tunnel down, but no alternative",
+	ReasonDown:       "tunnel down",
+	ReasonDownSilent: "no heartbeat and tunnel down",
+	ReasonUnchecked:  "tunnel not checked yet",
+}
+
 // String returns the text of the rule, for _why and explain.
 func (r Reason) String() string { return reasons[min(r, Reasons-1)].text }
 
@@ -80,7 +89,7 @@ func outReason(c *Candidate, problem impairment) Reason {
 		return cmp.Or(unreachableReasons[c.Reach], ReasonNoAddress)
 	case problem == downAndSilent:
 		return ReasonDownSilent
-	case problem == pathDown:
+	case problem == down:
 		return ReasonDown
 	case c.isDrainedByOperator(): // a drain is reported even if the main port is down too
 		return ReasonDrained
@@ -105,7 +114,7 @@ func noAlternativeReason(problem impairment) Reason {
 	switch problem {
 	case drainedByOperator:
 		return ReasonSpare
-	case mainPortDown, pathDown:
+	case mainPortDown, down:
 		return ReasonPanic
 	case downAndSilent:
 		return ReasonLastResort

@@ -87,12 +87,12 @@ func (d *decision) countsTowardsHealth(c *Candidate, place *placement) bool {
 }
 
 // expectedEndpoints returns how many endpoints a candidate would offer if it were healthy. That is 0 if clients have no
-// path to it even then, because its tier would otherwise spill traffic forever.
+// route to it even then, because its tier would otherwise spill traffic forever.
 func (c *Candidate) expectedEndpoints() uint64 {
 	ready, total := c.endpoints()
-	lacksPath := c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoTunnel
+	lacksRoute := c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoTunnel
 	lacksAddress := c.Reach == NoAddress && ready > 0 // with none ready, an address may appear when one recovers
-	if lacksPath || lacksAddress {
+	if lacksRoute || lacksAddress {
 		return 0
 	}
 	return total // also during a temporary fault, such as a gateway that is down or not resolved yet

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // This file words decisions for people: in the TXT records that answer a _why query, and in `isthmus explain`.
@@ -12,7 +14,14 @@ import (
 
 // Rule returns the text of the rule that decided, for _why and explain.
 func (v Verdict) Rule() string {
+	if text := v.causeText(); text != "" {
+		return text
+	}
+
 	rule := v.Reason.String()
+	if v.isTunnel {
+		rule = cmp.Or(tunnelTexts[v.Reason], rule)
+	}
 	if v.outranked {
 		rule = "a cluster with a lower priority number is available"
 	}
@@ -29,6 +38,27 @@ func (v Verdict) Rule() string {
 		return rule + "; no heartbeat, demoted one tier"
 	}
 	return rule
+}
+
+// causeText returns the cause of the candidate's health, if that has decided and says more than the Reason.
+func (v Verdict) causeText() string {
+	text := v.cause.Text()
+	switch {
+	case v.isAwaited && v.In:
+		return "no Pod is ready, and its clients wait for isthmus.dev/failover-delay"
+	case text == "":
+		return ""
+	case v.cause.IsDown() && v.Reason.FailsChecks():
+		if v.In {
+			return text + ", but no alternative"
+		}
+		return text
+	case v.cause == pathhealth.NoAlternative && v.frozen:
+		return "" // that the local cluster is cut off says more
+	case !v.cause.IsDown() && v.In:
+		return text
+	}
+	return ""
 }
 
 // Standing returns the verdict without its rule, as in "in tier=3(other) weight=3 share=60%",
@@ -77,13 +107,13 @@ var bandTexts = [Bands + 1]string{
 	"round trip 256ms to 512ms", "round trip above 512ms",
 }
 
-// The names of paths and states in explanations.
+// The names of routes and states in explanations.
 var (
 	reachNames   = map[Reach]string{ByService: "service", ByEndpoint: "endpoint", ByGateway: "gateway", ByTunnel: "tunnel"}
 	gatewayNames = map[Gateway]string{GatewayUp: "up", GatewayPartly: "partly", GatewayDown: "down"}
 )
 
-// String returns the path's name in explanations.
+// String returns the route's name in explanations.
 func (r Reach) String() string { return cmp.Or(reachNames[r], "none") }
 
 // String returns the state's name in explanations.

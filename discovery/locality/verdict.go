@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // Verdict is the decision about one candidate. A candidate is in if it gets answers, on standby if it could serve but
@@ -33,6 +35,11 @@ type Verdict struct {
 	frozen    bool // stale, but not demoted, because most clusters' heartbeats stopped together
 	keepsTier bool // missing heartbeats do not demote it; from Candidate.Health
 	outranked bool // on standby because of its isthmus.dev/priority annotation
+
+	// What Rule needs to know of the candidate.
+	cause     pathhealth.Cause
+	isAwaited bool // only its failover delay stands in for a ready endpoint
+	isTunnel  bool
 }
 
 // setVerdicts completes each candidate's verdict. split has the load (the part of all answers) of each group of
@@ -42,8 +49,11 @@ func (d *decision) setVerdicts(split answerSplit) {
 	for i := range d.verdicts {
 		v := &d.verdicts[i]
 		place := &d.placements[i]
+		v.noteCircumstances(&d.candidates[i])
 		if place.role == roleOut {
-			*v = Verdict{Tier: TierOut, Band: v.Band, Reason: outReason(&d.candidates[i], place.impairment)}
+			v.Tier = TierOut
+			v.Reason = outReason(&d.candidates[i], place.impairment)
+			v.Stale, v.frozen, v.keepsTier = false, false, false // it is in no answer and no tier
 			continue
 		}
 
@@ -64,6 +74,13 @@ func (d *decision) setVerdicts(split answerSplit) {
 			v.Reason = ReasonPartly
 		}
 	}
+}
+
+// noteCircumstances keeps what the text of the rule depends on.
+func (v *Verdict) noteCircumstances(c *Candidate) {
+	v.cause = c.Health.Cause
+	v.isAwaited = c.Holds && c.Ready == 0
+	v.isTunnel = c.Reach == ByTunnel
 }
 
 // setByTier completes the verdict of an eligible candidate in the usual case, where the nearest tiers get the answers.

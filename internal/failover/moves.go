@@ -21,18 +21,23 @@ import (
 type placement struct {
 	serving   []string // clusters, sorted
 	obstacles map[string]serving.Obstacle
+	texts     map[string]string // of the obstacles, with their causes
 	// ready and total count the endpoints of all clusters. An importer's own Pods have no total.
 	ready, total map[string]uint32
 }
 
 func newPlacement() placement {
-	return placement{obstacles: map[string]serving.Obstacle{}, ready: map[string]uint32{}, total: map[string]uint32{}}
+	return placement{
+		obstacles: map[string]serving.Obstacle{}, texts: map[string]string{},
+		ready: map[string]uint32{}, total: map[string]uint32{},
+	}
 }
 
 func (p *placement) add(ranking *serving.Ranking) {
 	p.serving = slices.Compact(slices.Sorted(slices.Values(append(p.serving, ranking.ServedBy()...))))
 	for _, b := range ranking.Clusters() {
 		p.obstacles[b.Cluster] = cmp.Or(p.obstacles[b.Cluster], b.Obstacle)
+		p.texts[b.Cluster] = cmp.Or(p.texts[b.Cluster], b.Describe())
 		p.ready[b.Cluster] = max(p.ready[b.Cluster], b.Ready)
 		if b.Export != nil {
 			p.total[b.Cluster] = max(p.total[b.Cluster], b.Export.Total)
@@ -177,11 +182,11 @@ func (r *round) describeMove(s *Status, before, now placement, at time.Time) str
 		case !isExported:
 			causes = append(causes, cluster+": "+serving.NotExported.String())
 		case obstacle != serving.None && !slices.Contains(now.serving, cluster):
-			causes = append(causes, cluster+": "+obstacle.String()+r.detailsOf(s, cluster, obstacle))
+			causes = append(causes, cluster+": "+now.texts[cluster]+r.detailsOf(s, cluster, obstacle))
 		case earlier != obstacle && mayEndUnproven(earlier):
-			causes = append(causes, fmt.Sprintf("%s is tried again (before: %s)", cluster, earlier))
+			causes = append(causes, fmt.Sprintf("%s is tried again (before: %s)", cluster, before.texts[cluster]))
 		case earlier != obstacle && earlier != serving.None:
-			causes = append(causes, fmt.Sprintf("%s has recovered (before: %s)", cluster, earlier))
+			causes = append(causes, fmt.Sprintf("%s has recovered (before: %s)", cluster, before.texts[cluster]))
 		}
 	}
 	if len(causes) == 0 {

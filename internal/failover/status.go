@@ -177,7 +177,7 @@ func (s *Standby) explain() string {
 	}
 	var reasons []string
 	for _, b := range s.Obstructed {
-		reasons = append(reasons, b.Cluster+" ("+b.Obstacle.String()+")")
+		reasons = append(reasons, b.Cluster+" ("+b.Describe()+")")
 	}
 	remedy := s.Obstructed[0].Obstacle.Remedy()
 	if s.Obstructed[0].Obstacle == serving.Denied {

@@ -133,7 +133,7 @@ func (f *findings) checkOutages() {
 	}
 	byCause := map[int][]impact.Service{}
 	for _, o := range slices.SortedFunc(maps.Keys(services), func(a, b impact.Obstacle) int {
-		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Cause, b.Cause))
 	}) {
 		if cause := f.causeOf(o); cause >= 0 {
 			byCause[cause] = append(byCause[cause], services[o]...)
@@ -196,7 +196,7 @@ func blame(all []impact.Obstacle) []impact.Obstacle {
 }
 
 func describeObstacle(local capability.Installation, o impact.Obstacle) (text, remedy string) {
-	text, remedy = local.Describe(o.Reason)
+	text, remedy = local.Describe(o.Reason, o.Cause)
 	switch {
 	case o.Reason == serving.ScaledToZero:
 		return o.Cluster + ": no Pod is left for its recent clients", "scale it up. If this is intended, the problem ends 15 minutes after the last client"
@@ -271,11 +271,11 @@ func (f *findings) checkFailovers() {
 }
 
 // findObstacle returns why local clients cannot use an export that has ready endpoints and a path, or serving.None.
-func findObstacle(all []impact.Obstacle, cluster string) serving.Obstacle {
+func findObstacle(all []impact.Obstacle, cluster string) impact.Obstacle {
 	for _, o := range all {
 		if o.Cluster == cluster && o.Reason.Rank() != serving.RankNever {
-			return o.Reason
+			return o
 		}
 	}
-	return serving.None
+	return impact.Obstacle{}
 }

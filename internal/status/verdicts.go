@@ -7,7 +7,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -71,25 +70,29 @@ func (f *findings) checkCoverage() {
 // checkHeldServices names the services that keep a cluster without any sign of life, because they may have one writer or have
 // no alternative. These are notes: only gossip may be lost, and ClusterUnreachable reports that.
 func (f *findings) checkHeldServices() {
-	isUnheard := func(cluster string) bool {
+	seemsLost := func(cluster string) bool {
 		verdict, _ := f.state.Checks.Verdict(cluster)
 		return verdict != nil && verdict.Cluster == pathhealth.Down
 	}
-	if f.state.Decider == nil || !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return isUnheard(c.Name) }) {
+	if f.state.Decider == nil || !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return seemsLost(c.Name) }) {
 		return
 	}
 
 	held := map[string][]string{} // by cluster
 	var unconfirmed []string
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return isUnheard(c.Cluster) }) {
+		if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return seemsLost(c.Cluster) }) {
 			return true
 		}
 		for i, c := range f.state.Decider.Candidates(e) {
-			if c.Health.Evidence != pathhealth.ByHeartbeats || !f.state.Decider.Decide(e).All.Verdicts[i].In {
+			cause := c.Health.Cause
+			stays := cause == pathhealth.HeldForOneWriter || cause == pathhealth.NoAlternative
+			if !stays || !f.state.Decider.Decide(e).All.Verdicts[i].In {
 				continue
 			}
-			if len(e.Candidates) > 1 && route.MayHaveOneWriter(e) {
+
+			// Retiring the cluster is no remedy for a service that no other one exports.
+			if cause == pathhealth.HeldForOneWriter && len(e.Candidates) > 1 {
 				held[c.Cluster] = append(held[c.Cluster], pathOf(e.Key))
 			} else {
 				unconfirmed = append(unconfirmed, pathOf(e.Key))
@@ -121,21 +124,21 @@ func (s *State) listVerdicts() (all []api.VerdictRow) {
 		if verdict == nil {
 			continue
 		}
-		addDown := func(path, namespace string, evidence pathhealth.Evidence) {
-			all = append(all, api.VerdictRow{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: evidence.Failure()})
+		addDown := func(path, namespace string, cause pathhealth.Cause) {
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: cause.Text()})
 		}
 
 		for path, p := range verdict.Paths {
 			if p.State == pathhealth.Down {
-				addDown(formatPath(path), p.Lost.Owner, pathhealth.ByPath)
+				addDown(formatPath(path), p.Lost.Owner, pathhealth.PathLost)
 			}
 		}
 		if verdict.Cluster == pathhealth.Down {
-			addDown("unchecked", "", pathhealth.ByHeartbeats)
+			addDown("unchecked", "", pathhealth.ClusterLost)
 		}
 		switch verdict.Endpoints {
 		case pathhealth.Down:
-			addDown("endpoints", "", pathhealth.ByEndpoints)
+			addDown("endpoints", "", pathhealth.EndpointsLost)
 		case pathhealth.Up:
 			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
 		case pathhealth.Silent, pathhealth.Undecided:

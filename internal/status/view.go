@@ -209,9 +209,9 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 		if v.world != nil {
 			obstacles := v.world.Obstacles(e)
 			for i, c := range service.Clusters {
-				if o := findObstacle(obstacles, c.Cluster); o != serving.None {
-					service.Clusters[i].Obstacle = o
-					text, remedy := s.installation().Describe(o)
+				if o := findObstacle(obstacles, c.Cluster); o.Reason != serving.None {
+					service.Clusters[i].Obstacle = o.Reason
+					text, remedy := s.installation().Describe(o.Reason, o.Cause)
 					service.Clusters[i].Problem = cmp.Or(c.Problem, text+": "+remedy)
 				}
 			}

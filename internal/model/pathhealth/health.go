@@ -2,6 +2,81 @@ package pathhealth
 
 import "time"
 
+// Health is the final judgement about one export, which package route makes. The zero value adds nothing to the states
+// of its gateways.
+type Health struct {
+	// Cause is the rule that has decided. Reports print it.
+	Cause    Cause
+	Evidence Evidence
+	// IsDown takes the export out, whatever the states of its gateways are.
+	IsDown bool
+	// KeepsTier reports that missing heartbeats do not demote the export.
+	KeepsTier bool
+}
+
+// Cause says why an export stays in the answers or leaves them.
+type Cause uint8
+
+// The causes. The table causes says which take an export out.
+const (
+	NoCause Cause = iota // it is local, has no route, or nothing is known beyond its record
+
+	CheckPassed     // its own check passes
+	CheckFailed     // its own check fails at all its gateways
+	MainPortsFailed // its own check fails, but secondary ports may work
+	ServersFailed   // its external servers fail their check, and its cluster's gossip has stopped
+	WatcherBlocked  // they fail it while gossip works, perhaps because a firewall keeps the watcher out
+
+	PathWorks // it is beyond the rates of checks, and the checked gateways stand for it
+	PathLost  // the gateways of several services on its path have stopped replying
+
+	EndpointsReply // on a shared network, a sample of its cluster's Pods replies
+	EndpointsLost  // the sample has stopped replying, and so has gossip
+
+	ClusterLost      // heartbeats have stopped, and nothing replies
+	HeldForOneWriter // the same, but the service has priorities or a failover delay
+	NoAlternative    // the same, but no other cluster is alive and undrained
+)
+
+var causes = [...]struct {
+	evidence Evidence
+	isDown   bool
+}{
+	NoCause:          {NoEvidence, false},
+	CheckPassed:      {ByCheck, false},
+	CheckFailed:      {ByCheck, true},
+	MainPortsFailed:  {ByCheck, false},
+	ServersFailed:    {ByCheck, true},
+	WatcherBlocked:   {ByCheck, false},
+	PathWorks:        {ByPath, false},
+	PathLost:         {ByPath, true},
+	EndpointsReply:   {ByEndpoints, false},
+	EndpointsLost:    {ByEndpoints, true},
+	ClusterLost:      {ByHeartbeats, true},
+	HeldForOneWriter: {ByHeartbeats, false},
+	NoAlternative:    {ByHeartbeats, false},
+}
+
+// Evidence returns the kind of evidence that the cause rests on.
+func (c Cause) Evidence() Evidence { return causes[c].evidence }
+
+// IsDown reports whether the cause takes an export out.
+func (c Cause) IsDown() bool { return causes[c].isDown }
+
+// Text words the cause for reports. It is "" if nothing has failed, or if the state of the export's gateways says it.
+func (c Cause) Text() string {
+	switch c {
+	case ServersFailed, PathLost, EndpointsLost, ClusterLost:
+		return c.Evidence().Failure()
+	case HeldForOneWriter:
+		return ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
+	case NoAlternative:
+		return ByHeartbeats.Failure() + ", but no cluster can take over"
+	default:
+		return ""
+	}
+}
+
 // Evidence is the kind of evidence that decides about an export.
 type Evidence uint8
 
@@ -27,15 +102,6 @@ func (e Evidence) Failure() string {
 		ByPath:       "gateways of its kind stopped replying",
 		ByCheck:      "servers fail their health check",
 	}[e]
-}
-
-// Health is what a verdict means for one export. The zero value adds nothing to the states of its gateways.
-type Health struct {
-	Evidence Evidence
-	// IsDown takes the export out, whatever the states of its gateways are.
-	IsDown bool
-	// KeepsTier reports that missing heartbeats do not demote the export.
-	KeepsTier bool
 }
 
 // Coverage says what the running checks of a cluster would notice, and how soon. Only the watcher has it.

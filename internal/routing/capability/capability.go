@@ -9,6 +9,7 @@ import (
 	"cmp"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -178,7 +179,8 @@ func (i Installation) RefuseImports() (text, remedy string) {
 }
 
 // Describe returns the text and the remedy of an obstacle. Those of package serving assume Kubernetes and a tunnel.
-func (i Installation) Describe(o serving.Obstacle) (text, remedy string) {
+// cause is the result of serving.Backend.Cause.
+func (i Installation) Describe(o serving.Obstacle, cause pathhealth.Cause) (text, remedy string) {
 	var w wording
 	if !i.HasKubernetes() {
 		w = withoutKubernetes[o]
@@ -194,7 +196,7 @@ func (i Installation) Describe(o serving.Obstacle) (text, remedy string) {
 	case o == serving.NoLocalTunnel, o == serving.NotImported:
 		w = wording{"the local cluster has no tunnel", i.AddTunnel()}
 	}
-	return cmp.Or(w.text, o.String()), cmp.Or(w.remedy, o.Remedy())
+	return cmp.Or(cause.Text(), w.text, o.String()), cmp.Or(w.remedy, o.Remedy())
 }
 
 // wording replaces that of an obstacle, except where it is empty.

@@ -11,7 +11,7 @@ import (
 // For example, an export behind a load balancer has the Entry Gateway. Its Kind is Local for clients in its own
 // cluster, Direct for clients on the same network, and Gateway for all others.
 type Class struct {
-	// Kind is the path that the viewer's clients take.
+	// Kind is that of the route that the viewer's clients take.
 	Kind Kind
 	// Entry is what the export offers to clients on other networks: Gateway or Tunnel, even if that has no address yet.
 	Entry Kind
@@ -26,7 +26,7 @@ type Class struct {
 	sharesNetwork bool               // the viewer is on that cluster's network
 }
 
-// Classify returns the kind of the path to an export.
+// Classify returns the kind of the route to an export.
 func (v *View) Classify(export discovery.Candidate) Class {
 	cluster := v.Record(export.Cluster)
 	s := export.Service
@@ -57,11 +57,11 @@ func (v *View) Classify(export discovery.Candidate) Class {
 	return c
 }
 
-// IsTunnelOnly reports whether clients have no other path than the tunnel. That includes an export whose Kind is None
+// IsTunnelOnly reports whether clients have no other route than the tunnel. That includes an export whose Kind is None
 // because its cluster has no tunnel.
 func (c Class) IsTunnelOnly() bool { return c.Entry == Tunnel && (c.Kind == Tunnel || c.Kind == None) }
 
-// Kind is the kind of a path.
+// Kind is the kind of a route.
 type Kind uint8
 
 // The kinds. Only Tunnel is encrypted.

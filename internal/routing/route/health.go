@@ -1,6 +1,7 @@
 package route
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -8,67 +9,159 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// Besides checking single addresses, the watcher forms a verdict about each remote cluster. This file uses three parts:
+// This file decides whether an export may get traffic, and says why. Nothing changes or derives that result later.
 //
-//   - Cluster is down if the cluster's heartbeats have stopped, and none of its addresses replies.
-//   - Endpoints is the result of checking a sample of its Pods, on a shared network.
-//   - Gossip is the result of checking its watchers' address, on a shared network.
+// The input is what the watcher streams (discovery/probe/states.go): the states of addresses and ports, and a verdict
+// about each remote cluster. The second half of the file turns these into the health of each hop, and the first half
+// turns that into the Health of the export. discovery/locality/eligibility.go then compares the exports.
+//
+// A single writer is a service with priorities or a failover delay. Moving one by mistake can split a database.
+//
+//	     evidence about an export                                 ordinary service      single writer
+//	1    its own check passes                                     stays                 stays
+//	2    its own check fails                                      leaves                leaves
+//	3    the gateways of several services on its path stopped     leaves                leaves
+//	4    on a shared network, the sampled Pods and gossip stopped leaves                leaves
+//	5    heartbeats have stopped, and nothing replies             leaves, if it can     stays
 
-// exportHealth returns what the watcher's verdict about a whole remote cluster means for one of its exports, which
-// clients reach over p. The result is one of these:
-//
-//   - IsDown: checks show that the export's endpoints are unreachable.
-//   - KeepsTier: checks show that the export is alive, so it keeps its rank among the clusters even if heartbeats stop.
-//   - Evidence is ByHeartbeats: the cluster's heartbeats have stopped, and no check tells more. Package answer then
-//     decides whether clients move to another cluster.
-//   - None of these: the verdict adds nothing to the health of the hops.
-func exportHealth(p *Route, verdict *pathhealth.ClusterVerdict, s *discovery.Service) pathhealth.Health {
+// judge returns the health of an export. r has its hops.
+func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) pathhealth.Health {
+	cause := v.findCause(r, s)
+	if cause == pathhealth.ClusterLost {
+		cause = service.causeOfLostCluster()
+	}
+
+	// A silent cluster drops one tier, unless a check proves it alive. Heartbeats alone never move a single writer.
+	lacksHeartbeats := r.Freshness == locality.Silent || cause.Evidence() == pathhealth.ByHeartbeats
+	keepsTier := v.isProvenAlive(r, s, cause) || lacksHeartbeats && service.mayHaveOneWriter()
+
+	return pathhealth.Health{Cause: cause, Evidence: cause.Evidence(), IsDown: cause.IsDown(), KeepsTier: keepsTier}
+}
+
+// findCause finds the row of the table for an export. It does not look at the service's other exports.
+func (v *View) findCause(r *Route, s *discovery.Service) pathhealth.Cause {
+	verdict := v.verdictOf(r.Cluster)
 	switch {
-	case p.Reach.Remote(): // through a gateway or the tunnel
-		return healthOfHops(p.Hops, verdict, s)
-	case p.Reach == locality.ByEndpoint && HasExternalEndpoints(s):
-		return healthOfExternalServers(p, verdict)
-	case p.Reach == locality.ByEndpoint:
-		return healthOfPods(verdict)
+	case r.Reach.Remote():
+		return causeOfHops(r, s, verdict)
+	case r.Reach == locality.ByEndpoint && HasExternalEndpoints(s):
+		return causeOfExternalServers(r, verdict)
+	case r.Reach == locality.ByEndpoint:
+		return causeOfPods(verdict)
 	}
-	return pathhealth.Health{} // the export is local or unreachable
+	return pathhealth.NoCause // the export is local or has no route
 }
 
-// healthOfHops judges an export that clients reach through gateways or the tunnel.
-func healthOfHops(hops []Hop, verdict *pathhealth.ClusterVerdict, s *discovery.Service) (health pathhealth.Health) {
-	heartbeatsStopped := verdict.Cluster == pathhealth.Down
-	if heartbeatsStopped && heartbeatsDecide(hops, s) {
-		return pathhealth.Health{Evidence: pathhealth.ByHeartbeats}
+// causeOfHops judges an export that clients reach through gateways or the tunnel.
+func causeOfHops(r *Route, s *discovery.Service, verdict *pathhealth.ClusterVerdict) pathhealth.Cause {
+	evidence := pathhealth.NoEvidence
+	outlivesCluster := false // as a virtual machine does
+	for i := range r.Hops {
+		evidence = max(evidence, r.Hops[i].Evidence) // a higher value is better evidence
+		outlivesCluster = outlivesCluster || !failsWithCluster(s, r.Hops[i].Gateway)
 	}
 
-	hasVerdict := verdict != noVerdict // an older watcher sends none
-	for i := range hops {
-		health.Evidence = max(health.Evidence, hops[i].Evidence) // a higher value is better evidence
-		if hasVerdict && hops[i].provesExportAlive(s) {
-			health.KeepsTier = true
+	// Row 5 comes before row 1, because a pass that is older than the verdict no longer counts as a reply.
+	switch {
+	case r.Gateway == locality.GatewayDown && evidence == pathhealth.ByPath:
+		return pathhealth.PathLost // row 3
+	case r.Gateway == locality.GatewayDown:
+		return pathhealth.CheckFailed // row 2
+	case r.Gateway == locality.GatewayPartly:
+		return pathhealth.MainPortsFailed // row 2
+	case verdict.Cluster == pathhealth.Down && !outlivesCluster:
+		return pathhealth.ClusterLost // row 5
+	case evidence == pathhealth.ByCheck:
+		return pathhealth.CheckPassed // row 1
+	case evidence == pathhealth.ByPath:
+		return pathhealth.PathWorks
+	}
+	return pathhealth.NoCause
+}
+
+// causeOfPods judges an export whose Pods clients reach directly, on a shared network. The watcher checks a sample of
+// the cluster's Pods, and the result applies to all of them.
+func causeOfPods(verdict *pathhealth.ClusterVerdict) pathhealth.Cause {
+	switch {
+	case verdict.Endpoints == pathhealth.Up:
+		return pathhealth.EndpointsReply // row 1
+	case verdict.Endpoints == pathhealth.Down:
+		return pathhealth.EndpointsLost // row 4
+	case verdict.Cluster == pathhealth.Down:
+		return pathhealth.ClusterLost // row 5
+	}
+	return pathhealth.NoCause
+}
+
+// causeOfExternalServers judges an export whose servers are outside its cluster, and which clients reach directly.
+// The watcher checks such servers only if the export also lists them as its gateways.
+func causeOfExternalServers(r *Route, verdict *pathhealth.ClusterVerdict) pathhealth.Cause {
+	if len(r.Hops) == 0 {
+		return pathhealth.NoCause
+	}
+
+	hop := &r.Hops[0] // all hops of a route are equally healthy
+	isChecked := slices.Contains(r.Addrs, hop.Addr) && hop.Evidence != pathhealth.NoEvidence
+	switch {
+	case !isChecked:
+		return pathhealth.NoCause
+	case hop.Health != locality.GatewayDown:
+		return pathhealth.CheckPassed // row 1
+	case verdict.Gossip == pathhealth.Down:
+		return pathhealth.ServersFailed // row 2
+	}
+	return pathhealth.WatcherBlocked // a firewall around the watcher would also fail the check
+}
+
+// causeOfLostCluster chooses the column of row 5. Heartbeats are weak evidence: clients elsewhere may still reach the
+// cluster that seems lost.
+func causeOfLostCluster(mayHaveOneWriter bool, hasAlternative func() bool) pathhealth.Cause {
+	switch {
+	case mayHaveOneWriter:
+		return pathhealth.HeldForOneWriter
+	case !hasAlternative():
+		return pathhealth.NoAlternative
+	}
+	return pathhealth.ClusterLost
+}
+
+// isAlternative reports whether the clients of a lost cluster may move to an export.
+func (v *View) isAlternative(r *Route, s *discovery.Service) bool {
+	if r.Spare || s.Serving() == 0 || !r.Reach.OK() {
+		return false
+	}
+
+	switch cause := v.findCause(r, s); cause {
+	case pathhealth.NoCause:
+		// An export with `check: none` stays in the answers if its own cluster is lost, but is no place to fail over to.
+		return v.verdictOf(r.Cluster).Cluster != pathhealth.Down
+	case pathhealth.MainPortsFailed:
+		return false
+	default:
+		return !cause.IsDown()
+	}
+}
+
+// isProvenAlive reports whether an export passes a check that would fail if it were lost.
+func (v *View) isProvenAlive(r *Route, s *discovery.Service, cause pathhealth.Cause) bool {
+	switch cause {
+	case pathhealth.EndpointsReply:
+		return true
+	case pathhealth.CheckPassed, pathhealth.PathWorks:
+		if r.Reach == locality.ByEndpoint {
+			return true // the check has reached an external server itself
 		}
+		hasVerdict := v.verdictOf(r.Cluster) != noVerdict // an older watcher sends none
+		return hasVerdict && slices.ContainsFunc(r.Hops, func(h Hop) bool { return h.provesAlive(s) })
+	default:
+		return false
 	}
-	return health
 }
 
-// heartbeatsDecide reports whether missing heartbeats determine an export's health. They do not if a hop has failed its
-// check, which is better evidence, or if a hop outlives its cluster, as a virtual machine does.
-func heartbeatsDecide(hops []Hop, s *discovery.Service) bool {
-	for i := range hops {
-		outlivesCluster := !failsWithCluster(s, hops[i].Gateway)
-		if hasFailed(hops[i].Health) || outlivesCluster {
-			return false
-		}
-	}
-	return true
-}
-
-// provesExportAlive reports whether a hop passes a check that would fail if the export were lost. Not every check
-// would: a cloud load balancer may still accept connections and complete TLS handshakes after its cluster is gone.
-func (h *Hop) provesExportAlive(s *discovery.Service) bool {
-	// A hop without a check of its own counts if it has other evidence, such as the checks of similar gateways.
-	isUp := h.Health == locality.GatewayUp || h.Health == assumedUp
-	if !isUp || h.Evidence == pathhealth.NoEvidence {
+// provesAlive reports whether a working hop shows that its export is alive. A cloud load balancer does not: it may
+// still accept connections and complete TLS handshakes after its cluster is gone.
+func (h *Hop) provesAlive(s *discovery.Service) bool {
+	if h.Evidence == pathhealth.NoEvidence {
 		return false
 	}
 
@@ -78,38 +171,168 @@ func (h *Hop) provesExportAlive(s *discovery.Service) bool {
 	return runsInCluster || isServerItself || g.Check == discovery.CheckHTTP
 }
 
-// healthOfPods judges an export whose Pods clients reach directly, on a shared network. The watcher checks a sample of
-// the cluster's Pods, and the result applies to all of them.
-func healthOfPods(verdict *pathhealth.ClusterVerdict) pathhealth.Health {
-	switch {
-	case verdict.Endpoints == pathhealth.Up:
-		return pathhealth.Health{Evidence: pathhealth.ByEndpoints, KeepsTier: true}
-	case verdict.Endpoints == pathhealth.Down:
-		return pathhealth.Health{Evidence: pathhealth.ByEndpoints, IsDown: true}
-	case verdict.Cluster == pathhealth.Down:
-		return pathhealth.Health{Evidence: pathhealth.ByHeartbeats}
+// noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.
+var noVerdict = &pathhealth.ClusterVerdict{}
+
+func (v *View) verdictOf(cluster string) *pathhealth.ClusterVerdict {
+	if g := v.live.Gateways; g != nil && g.Verdicts[cluster] != nil && cluster != v.live.Cluster {
+		return g.Verdicts[cluster]
 	}
-	return pathhealth.Health{}
+	return noVerdict
 }
 
-// healthOfExternalServers judges an export whose servers are outside its cluster, and which clients reach directly.
-// The watcher checks such servers only if the export also lists them as its gateways.
-func healthOfExternalServers(p *Route, verdict *pathhealth.ClusterVerdict) pathhealth.Health {
-	if len(p.Hops) == 0 {
-		return pathhealth.Health{}
+// The health of a hop combines the results for its ports:
+//
+//	GatewayUp         a main port is up
+//	assumedUp         it is usable without a check
+//	GatewayUnchecked  the first check is pending
+//	GatewayPartly     the main ports are down, but a secondary port may work
+//	GatewayDown       all ports are down
+//
+// The main ports are a service's web ports, or all if it has none. The others are secondary.
+
+// assumedUp is the health of a hop that is usable without a check, for example because its check is disabled.
+const assumedUp = locality.GatewayUnknown
+
+// hasFailed reports whether the main ports are down.
+func hasFailed(health locality.Gateway) bool {
+	return health == locality.GatewayPartly || health == locality.GatewayDown
+}
+
+// setHealth sets the health and round-trip time of a hop to the best of its main ports. If only secondary ports may
+// work, the hop is partly up.
+func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck) {
+	hop.Health = locality.GatewayDown
+	secondaryMayWork := false
+	for _, check := range checks {
+		key, state := v.live.Gateways.Find(cluster, checkKey(hop.Addr, check))
+		health := portHealth(check, state)
+		if !check.Main {
+			secondaryMayWork = secondaryMayWork || health != locality.GatewayDown
+			continue
+		}
+
+		hop.Health = healthier(hop.Health, health)
+		isFastest := hop.RTT == 0 || state.RTT < hop.RTT
+		if state.RTT > 0 && isFastest {
+			hop.RTT = state.RTT
+			hop.Measured = key
+		}
 	}
 
-	hop := &p.Hops[0] // all hops of a path are equally healthy
-	isServer := slices.Contains(p.Addrs, hop.Addr)
-	if !isServer || hop.Evidence == pathhealth.NoEvidence {
-		return pathhealth.Health{}
+	if hop.Health == locality.GatewayDown && secondaryMayWork {
+		hop.Health = locality.GatewayPartly
+	}
+}
+
+// healthier returns the better of two results. They rank as listed above.
+func healthier(a, b locality.Gateway) locality.Gateway {
+	if a == locality.GatewayUp || b == locality.GatewayUp {
+		return locality.GatewayUp
+	}
+	return min(a, b) // the other constants are declared from the best to the worst
+}
+
+// checkKey returns the key under which the watcher reports the result of a check.
+func checkKey(addr netip.Addr, check discovery.PortCheck) discovery.GatewayAddress {
+	return discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(addr, check.Port), Check: check.Check}
+}
+
+// portHealth returns the health of one port.
+func portHealth(check discovery.PortCheck, state discovery.GatewayState) locality.Gateway {
+	expectsCheck := check.Port != 0 && check.Check != discovery.CheckNone
+	switch {
+	case state.Up:
+		return locality.GatewayUp
+	case state.Known:
+		return locality.GatewayDown
+	case expectsCheck:
+		return locality.GatewayUnchecked
+	}
+	return assumedUp
+}
+
+// inferHealth adjusts the health of hops by what is known beyond their own checks. For a hop that has not been checked
+// yet, the first of these rules decides:
+//
+//  1. applyVerdict: it is down if its path is down. It counts as up if the cluster has too many addresses to check.
+//  2. failUncheckedFamily: it is down if all hops of the other IP family have failed.
+//  3. assumeUncheckedUp: it counts as up if its check may never come. Otherwise it stays unchecked.
+func (v *View) inferHealth(c Class, service *discovery.Service, hops []Hop) {
+	verdict := v.verdictOf(c.cluster.Name)
+	for i := range hops {
+		hops[i].applyVerdict(verdict, service)
+	}
+	if c.Entry == Gateway { // the watcher has already done this for a tunnel
+		failUncheckedFamily(hops)
 	}
 
-	// A firewall around the watcher could also fail the check, so the cluster's gossip address must be down too.
-	failsCheck := hop.Health == locality.GatewayDown
-	return pathhealth.Health{
-		Evidence:  pathhealth.ByCheck,
-		IsDown:    failsCheck && verdict.Gossip == pathhealth.Down,
-		KeepsTier: !failsCheck,
+	v.assumeUncheckedUp(c.cluster.Name, hops)
+}
+
+// applyVerdict adjusts the health of a hop, which so far has only the results of its own checks, and notes which
+// evidence has decided it.
+func (h *Hop) applyVerdict(verdict *pathhealth.ClusterVerdict, s *discovery.Service) {
+	path := verdict.Paths[h.path(s)]
+
+	// If all failed gateways belong to one namespace, the path is down only for that namespace.
+	isPathDown := path.Lost.Covers(OwnerOf(s))
+
+	// A partial verdict means that the cluster has too many addresses to check them all. The checked ones then stand
+	// for their path, unless the watcher can check none, such as IPv6 addresses from a Pod that has only IPv4.
+	isPathCheckable := path.State != pathhealth.NoRoute
+	maySkipCheck := verdict.IsPartial && isPathCheckable
+
+	switch {
+	case h.Health == locality.GatewayUp: // a passed check outranks the verdict
+		h.Evidence = pathhealth.ByCheck
+	case isCheckDisabledByUser(s, h.Gateway):
+		h.Health = assumedUp
+	case isPathDown:
+		h.Health = locality.GatewayDown
+		h.Evidence = pathhealth.ByPath
+	case hasFailed(h.Health):
+		h.Evidence = pathhealth.ByCheck
+	case h.Health == locality.GatewayUnchecked && maySkipCheck:
+		h.Health = assumedUp
+		h.Evidence = pathhealth.ByPath
 	}
+}
+
+// path returns the gateways that a verdict judges together with the hop: those of its kind and IP family.
+func (h *Hop) path(s *discovery.Service) pathhealth.Path {
+	return pathhealth.PathOf(KindOf(s, h.Gateway), h.Addr)
+}
+
+// assumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
+func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
+	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
+	if !slices.ContainsFunc(hops, isUnchecked) || v.mustAwaitFirstCheck(cluster, hops) {
+		return
+	}
+
+	for i := range hops {
+		if isUnchecked(hops[i]) {
+			hops[i].Health = assumedUp
+		}
+	}
+}
+
+// mustAwaitFirstCheck reports whether the hops that are still unchecked must pass a check before clients get them.
+func (v *View) mustAwaitFirstCheck(cluster string, hops []Hop) bool {
+	// These could wait forever: only remote clusters check local gateways, and a hop through a relay may be checked
+	// only while it is used.
+	isLocal := cluster == v.live.Cluster
+	if isLocal || hops[0].Relay != "" {
+		return false
+	}
+
+	// If the cluster has too many addresses to check them all, its hops are already assumed to be up (applyVerdict),
+	// except those to which the watcher has no route. These must not become usable here.
+	if v.verdictOf(cluster).IsPartial {
+		return true
+	}
+
+	// Otherwise hops wait only if a check is certain to come.
+	return v.live.Gateways.ChecksAll(cluster)
 }

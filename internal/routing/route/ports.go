@@ -1,6 +1,10 @@
 package route
 
-import "github.com/isthmus-dns/isthmus/discovery"
+import (
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+)
 
 // TranslatedPorts returns the ports of an external service (an Istio ServiceEntry) whose target port differs from the
 // port itself, each with its target port. If clients connect to port 80 and the servers listen on 8080, the result maps
@@ -29,4 +33,22 @@ func TranslatedPorts(s *discovery.Service) map[discovery.Port]uint16 {
 		}
 	}
 	return translated
+}
+
+// closedPorts returns the gateway ports that are down on all of a cluster's addresses.
+func (v *View) closedPorts(cluster string, service *discovery.Service, hops []Hop) (ports []uint16) {
+	if len(service.Ports) < 2 {
+		return nil // the hops' health already says whether a single port is down
+	}
+
+	for _, check := range hops[0].Gateway.PortChecks(nil, service) {
+		mayBeOpen := func(h Hop) bool {
+			state := v.live.Gateways.State(cluster, checkKey(h.Addr, check))
+			return !state.Known || state.Up
+		}
+		if !slices.ContainsFunc(hops, mayBeOpen) {
+			ports = append(ports, check.Port)
+		}
+	}
+	return ports
 }

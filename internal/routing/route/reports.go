@@ -6,7 +6,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// This file describes gateways and paths for status reports.
+// This file describes gateways and routes for status reports.
 
 // GatewaysOf lists the gateways in a cluster's gateway sets, and then those of single services. A gateway that several
 // services use, such as a node, is listed once. The services' gateways are added only until the list has MaxCheckedOf
@@ -58,8 +58,8 @@ func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
 	return hops
 }
 
-// Encrypted reports whether Isthmus encrypts the path from the viewer, or, for a local export, those from all remote clusters.
-// ok is false if there is no path.
+// Encrypted reports whether Isthmus encrypts the route from the viewer, or, for a local export, those from all remote clusters.
+// ok is false if there is no route.
 func (v *View) Encrypted(export discovery.Candidate) (encrypted, ok bool) {
 	c := v.Classify(export)
 
@@ -69,6 +69,6 @@ func (v *View) Encrypted(export discovery.Candidate) (encrypted, ok bool) {
 		return false, true
 	}
 
-	hasPath := len(c.Gateways) > 0
-	return c.Entry == Tunnel, hasPath
+	hasRoute := len(c.Gateways) > 0
+	return c.Entry == Tunnel, hasRoute
 }

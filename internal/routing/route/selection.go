@@ -10,7 +10,7 @@ import (
 
 // This file narrows all hops to an export down to those that its clients get.
 
-// MaxAddresses limits the addresses per family in a path to a remote cluster. 250 A records fill a message of 4,096
+// MaxAddresses limits the addresses per family in a route to a remote cluster. 250 A records fill a message of 4,096
 // bytes, and a client uses only the first few.
 const MaxAddresses = 250
 

@@ -10,12 +10,12 @@ import (
 // The tunnel carries connections between clusters over mutual TLS. Clients enter it at a virtual IP: an address in
 // the local cluster that stands for one service.
 
-// tunnelPath returns the path over the hops to a remote tunnel. Clients can take it only through their own tunnel.
-func (v *View) tunnelPath(key discovery.Key, hops []Hop) Route {
+// tunnelReach says whether clients reach a remote tunnel. They can do so only through their own.
+func (v *View) tunnelReach(key discovery.Key) locality.Reach {
 	if !v.tunnelListensFor(key) {
-		return Route{Reach: locality.NoTunnel, Hops: hops}
+		return locality.NoTunnel
 	}
-	return Route{Reach: locality.ByTunnel, Hops: hops}
+	return locality.ByTunnel
 }
 
 // tunnelListensFor reports whether the viewer's tunnel has a port to which the service's virtual IP can forward.

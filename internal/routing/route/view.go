@@ -1,26 +1,25 @@
-// Package route decides how a cluster is reached: locally, over a shared network, at a gateway, or through the tunnel
-// and which relays. DNS, virtual IPs, health checks, the tunnel and status read its results, so they cannot disagree.
-// Package locality then chooses among the clusters. The package is pure.
+// Package route decides how an export is reached, and whether it may get traffic. The route is local, over a shared
+// network, to a gateway, or through the tunnel and its relays. DNS, virtual IPs, health checks, the tunnel and reports
+// read the results, so they cannot disagree. Package locality then chooses among the clusters. The package is pure.
 //
 // An export is a service in one cluster, and the viewer is the place where its clients are. Records are what
 // clusters publish about themselves and their exports. A hop is one address by which a remote cluster is entered. The
-// watcher is the controller of Isthmus in each cluster, which also runs the health checks.
+// watcher is the controller of Isthmus in each cluster, which also runs the health checks. A path is all gateways of one
+// kind and IP family in a cluster, which tend to fail together.
 //
-// In the code, an export is a [discovery.Candidate], and a [discovery.Entry] has all exports of one service. The field
-// [Class.Entry] is unrelated: it says how a cluster is entered. A verdict is what the watcher concludes about a remote
-// cluster from all its checks and its gossip heartbeats. Evidence says which of these a result rests on: see
-// [View.LossEvidence].
+// In the code, an export is a [discovery.Candidate], and a [discovery.Entry] has all exports of one service.
 //
-// Start reading in class.go and path.go. [View.Classify] reads only records, so that virtual IPs and status do not
-// change with each health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, verdict.go),
-// keeps the best of them (selection.go), and judges the export as a whole (health.go). What only the tunnel needs is in
-// tunnel.go, forwarding.go and relays.go.
+// Start reading in class.go and route.go. [View.Classify] reads only records, so that virtual IPs and status do not
+// change with each health check. [View.Resolve] adds the addresses (hops.go), keeps the best of them (selection.go), and
+// judges their health and that of the export (health.go). What only the tunnel needs is in tunnel.go, forwarding.go and
+// relays.go.
 package route
 
 import (
 	"net/netip"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // View is the clusterset as the clients of one cluster see it. It is immutable.
@@ -32,11 +31,12 @@ type View struct {
 	live       Live
 }
 
-// Live is what one cluster's watchers have found out. Only hops and paths depend on it.
+// Live is what one cluster's watchers have found out. Only hops and routes depend on it.
 type Live struct {
 	Cluster  string // the cluster in which the watchers run
 	Table    *discovery.Table
 	Gateways *discovery.GatewayStates // health checks, resolved host names and virtual IPs; may be nil
+	Liveness *liveness.State          // which clusters are silent; may be nil
 	// Taken holds remote addresses that conflict with something in that cluster.
 	Taken discovery.Taken
 }

@@ -8,7 +8,7 @@ const (
 	None         Obstacle = ""
 	Drained      Obstacle = "drained"      // by an operator, or with weight 0
 	NotServing   Obstacle = "notServing"   // only publishNotReadyAddresses makes its endpoints ready
-	Unreachable  Obstacle = "unreachable"  // its tunnel or gateways fail their health checks
+	Unreachable  Obstacle = "unreachable"  // it is down, or its gateway fails the check of this port: see Backend.Cause
 	Refusing     Obstacle = "refusing"     // ejected: its servers accept no connection
 	Rejected     Obstacle = "rejected"     // ejected: its tunnel refuses connections, without trying the servers
 	Failing      Obstacle = "failing"      // ejected: its servers reply with 5xx, or not at all

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
@@ -49,6 +50,20 @@ func (b *Backend) Rank() Rank {
 	}
 	return b.Obstacle.Rank()
 }
+
+// Cause returns why the backend's export is down, if that is its obstacle and says more than the obstacle does.
+func (b *Backend) Cause() pathhealth.Cause {
+	if b.Obstacle != Unreachable || b.Export == nil {
+		return pathhealth.NoCause
+	}
+	if cause := b.Export.Candidate.Health.Cause; cause.IsDown() && cause.Text() != "" {
+		return cause
+	}
+	return pathhealth.NoCause
+}
+
+// Describe says what stands against the backend, in words that follow the name of its cluster.
+func (b *Backend) Describe() string { return cmp.Or(b.Cause().Text(), b.Obstacle.String()) }
 
 // Serves reports whether the backend gets traffic, and is expected to handle it.
 func (b *Backend) Serves() bool { return b.Share > 0 && b.Obstacle.Works() }

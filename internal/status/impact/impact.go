@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
@@ -19,6 +20,7 @@ import (
 type Obstacle struct {
 	Cluster string           `json:"cluster"` // "" if none exports the service
 	Reason  serving.Obstacle `json:"reason"`
+	Cause   pathhealth.Cause `json:"-"` // see serving.Backend.Cause
 }
 
 // Service is an affected name.
@@ -74,8 +76,8 @@ func (w *World) isUnresolved(e *discovery.Entry) bool {
 		return false
 	}
 
-	return slices.ContainsFunc(view.Resolve(nil, e), func(p route.Route) bool {
-		return p.Reach == locality.Unresolved || p.Reach == locality.NoHost
+	return slices.ContainsFunc(view.Resolve(nil, e), func(r route.Route) bool {
+		return r.Reach == locality.Unresolved || r.Reach == locality.NoHost
 	})
 }
 
@@ -106,7 +108,7 @@ func (w *World) Obstacles(e *discovery.Entry) (all []Obstacle) {
 // appendObstacles adds what keeps backends from working, without duplicates.
 func appendObstacles(all []Obstacle, backends []serving.Backend) []Obstacle {
 	for _, b := range backends {
-		if o := (Obstacle{b.Cluster, b.Obstacle}); !b.Obstacle.Works() && !slices.Contains(all, o) {
+		if o := (Obstacle{b.Cluster, b.Obstacle, b.Cause()}); !b.Obstacle.Works() && !slices.Contains(all, o) {
 			all = append(all, o)
 		}
 	}

@@ -106,7 +106,7 @@ func (t *Tracker) Assess(w *World) *Report {
 	}
 	for name, u := range a.used {
 		if w.Revoked[u.cluster] && discovery.FindCluster(*w.Table.Records(), u.cluster) == nil && w.Table.Lookup(name) == nil {
-			a.add([]Service{{Name: name, Obstacles: []Obstacle{{u.cluster, serving.Revoked}}}}, u.at)
+			a.add([]Service{{Name: name, Obstacles: []Obstacle{{Cluster: u.cluster, Reason: serving.Revoked}}}}, u.at)
 		}
 	}
 	for _, list := range [][]Service{a.Unavailable, a.Dormant, a.FailedOver} {

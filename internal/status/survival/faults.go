@@ -275,7 +275,7 @@ func (p *Plan) findLocalGap(u *use) string {
 
 	for _, b := range alone.Clusters() {
 		if b.Cluster == p.Local && !b.Obstacle.Works() {
-			text, remedy := p.Installation.Describe(b.Obstacle)
+			text, remedy := p.Installation.Describe(b.Obstacle, b.Cause())
 			return p.Local + ": " + text + ": " + remedy
 		}
 	}

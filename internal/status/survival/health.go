@@ -116,7 +116,7 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 	var code string
 	var flaws, remedies []string
 	if b.Obstacle != serving.None {
-		text, remedy := p.Installation.Describe(b.Obstacle)
+		text, remedy := p.Installation.Describe(b.Obstacle, b.Cause())
 		flaws = append(flaws, text)
 		remedies = append(remedies, remedy)
 	}
@@ -156,9 +156,9 @@ func (p *Plan) gatewayChecks(b serving.Backend) (all []probe.Result) {
 
 	service := b.Export.Service
 	entry := &discovery.Entry{Key: service.Key(), Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: service}}}
-	path := p.Health.View.Resolve(nil, entry)[0]
-	for _, hop := range path.Hops {
-		if path.Reach == locality.ByEndpoint && !slices.Contains(path.Addrs, hop.Addr) { // clients do not use that gateway
+	resolved := p.Health.View.Resolve(nil, entry)[0]
+	for _, hop := range resolved.Hops {
+		if resolved.Reach == locality.ByEndpoint && !slices.Contains(resolved.Addrs, hop.Addr) { // clients do not use that gateway
 			continue
 		}
 		at := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.PortFor(port))

@@ -149,7 +149,7 @@ func (j *judgement) test(u *use, b serving.Backend) tested {
 
 // findOutcome chooses the test that fits the path to a backend.
 func (j *judgement) findOutcome(b serving.Backend) outcome {
-	obstacle, _ := j.Installation.Describe(b.Obstacle)
+	obstacle, _ := j.Installation.Describe(b.Obstacle, b.Cause())
 	isBehindGateway := b.Cluster != j.Local && bypassesTunnels(b)
 	switch {
 	case b.Obstacle == serving.Denied:
@@ -205,7 +205,7 @@ func (j *judgement) firstDenied(b serving.Backend) string {
 func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 	isProven := slices.ContainsFunc(remaining, tested.isProven)
 	f := Finding{Result: t.row.Result, Code: cmp.Or(t.code, string(t.row.Obstacle)), Cluster: t.Cluster}
-	_, remedy := j.Installation.Describe(t.row.Obstacle)
+	_, remedy := j.Installation.Describe(t.row.Obstacle, t.Cause())
 	f.Remedy = cmp.Or(t.remedy, remedy)
 	f.Text = t.Cluster
 	if t.Subset != "" {

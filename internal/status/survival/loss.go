@@ -44,22 +44,23 @@ func (p *Plan) noticeLoss(u *use, b serving.Backend) notice {
 		remedy = "let the watchers of " + p.Local + " connect to its endpoints"
 	}
 
-	evidence := p.Health.View.LossEvidence(discovery.Candidate{Cluster: b.Cluster, Service: b.Export.Service}, coverage)
-	isUndrained := func(after serving.Backend) bool { return after.Obstacle == serving.None }
-	switch {
-	case evidence == pathhealth.NoEvidence:
+	export := discovery.Candidate{Cluster: b.Cluster, Service: b.Export.Service}
+	hasAlternative := slices.ContainsFunc(u.after.Backends, func(after serving.Backend) bool { return after.Obstacle == serving.None })
+
+	switch cause := p.Health.View.ForecastLoss(export, coverage, hasAlternative); {
+	case cause == pathhealth.NoCause:
 		return notice{obstacle: "no health check would notice its loss", remedy: remedy}
-	case evidence == pathhealth.ByHeartbeats && p.mayHaveOneWriter(b):
+	case cause == pathhealth.HeldForOneWriter:
 		const obstacle = "only heartbeats would show its loss, and they never move a service with priorities or a failover delay"
 		return notice{obstacle: obstacle, remedy: remedy}
-	case evidence == pathhealth.ByHeartbeats && !slices.ContainsFunc(u.after.Backends, isUndrained):
+	case cause == pathhealth.NoAlternative:
 		const obstacle = "only heartbeats would show its loss, and they move no traffic to a drained cluster"
 		return notice{obstacle: obstacle, remedy: "undo the drain, or " + remedy}
-	case evidence == pathhealth.ByHeartbeats:
+	case cause == pathhealth.ClusterLost:
 		return notice{limit: "within 45 s, because only heartbeats can tell"}
-	case evidence != pathhealth.ByCheck && p.mayHaveOneWriter(b):
+	case cause != pathhealth.CheckFailed && p.mayHaveOneWriter(b): // a new watcher has not seen the path or the sample reply
 		return notice{limit: "retire it before the local watchers restart, or new agents and virtual IPs return to it"}
-	case evidence == pathhealth.ByCheck && coverage.SlowestNotice > 0:
+	case cause == pathhealth.CheckFailed && coverage.SlowestNotice > 0:
 		return notice{limit: fmt.Sprintf("its checks take turns, so a single dead gateway may stay for %s", coverage.SlowestNotice)}
 	}
 	return notice{}

@@ -1,0 +1,58 @@
+package route
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+)
+
+// MayHaveOneWriter reports whether a service has priorities or a failover delay, as a database with one primary does.
+func MayHaveOneWriter(e *discovery.Entry) bool {
+	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+		settings := c.Service.FailoverSettings()
+		return settings.Delay > 0 || settings.Priority != e.Candidates[0].Service.FailoverSettings().Priority
+	})
+}
+
+// wholeService has what the health of one export needs to know about all exports of its service. Only missing
+// heartbeats need any of it, so each part is found out at its first use.
+type wholeService struct {
+	view *View
+	// part may have only some exports or endpoints, such as one zone. All parts of a service must agree.
+	part *discovery.Entry
+
+	entry        *discovery.Entry
+	hasOneWriter bool
+	lostCause    pathhealth.Cause
+}
+
+func (w *wholeService) load() {
+	if w.entry != nil {
+		return
+	}
+	w.entry = cmp.Or(w.view.live.Table.Lookup(w.part.Candidates[0].Service.Key()), w.part)
+	w.hasOneWriter = MayHaveOneWriter(w.entry)
+}
+
+func (w *wholeService) mayHaveOneWriter() bool {
+	w.load()
+	return w.hasOneWriter
+}
+
+// causeOfLostCluster returns the cause for the exports whose clusters seem lost.
+func (w *wholeService) causeOfLostCluster() pathhealth.Cause {
+	if w.lostCause == pathhealth.NoCause {
+		w.lostCause = causeOfLostCluster(w.mayHaveOneWriter(), w.hasAlternative)
+	}
+	return w.lostCause
+}
+
+func (w *wholeService) hasAlternative() bool {
+	tunnelOnly := w.view.isTunnelOnly(w.entry)
+	return slices.ContainsFunc(w.entry.Candidates, func(export discovery.Candidate) bool {
+		r := w.view.resolve(w.entry.Key, export, tunnelOnly)
+		return w.view.isAlternative(&r, export.Service)
+	})
+}
