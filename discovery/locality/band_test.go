@@ -48,6 +48,7 @@ func TestNextBand(t *testing.T) {
 		{11, 342 * ms, 11},
 		{11, 341 * ms, 10},
 		{12, 5 * ms, 4},
+		{12, 1500 * ms, 11},
 		{255, 5 * ms, 4}, // no band at all
 	}
 	for _, tc := range tests {

@@ -235,11 +235,13 @@ func TestNoTunnelCausesNoSpill(t *testing.T) {
 	require.Equal(t, []float64{0, 1, 0}, got)
 }
 
-func TestUnusableClusterIsNoStandby(t *testing.T) {
-	candidates := readAll(t, `
-		primary us-west1 0/1
-		backup  us-west1 0/1 priority=1`)
+func TestLocalClusterIsNeverStale(t *testing.T) {
+	local := candidate("west", "us-west1/us-west1-a", 1)
+	want := locality.Decide(viewer, locality.Policy{}, []locality.Candidate{local}).Verdicts
 
-	got := locality.Decide(viewer, locality.Policy{}, candidates).Verdicts
-	require.Equal(t, locality.TierOut, got[1].Tier)
+	for _, freshness := range []locality.Freshness{locality.Silent, locality.Frozen} {
+		local.Freshness = freshness
+		got := locality.Decide(viewer, locality.Policy{}, []locality.Candidate{local}).Verdicts
+		require.Equal(t, want, got, freshness)
+	}
 }

@@ -27,6 +27,17 @@ func TestReasonNames(t *testing.T) {
 	require.NotPanics(t, func() { _ = locality.Reason(255).String() + locality.Reason(255).Label() })
 }
 
+func TestReasonFailsChecks(t *testing.T) {
+	var got []locality.Reason
+	for r := range locality.Reasons {
+		if r.FailsChecks() {
+			got = append(got, r)
+		}
+	}
+	want := []locality.Reason{locality.ReasonDown, locality.ReasonDownSilent, locality.ReasonPanic, locality.ReasonLastResort}
+	require.ElementsMatch(t, want, got)
+}
+
 func TestRoundTrip(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		0: "-", -1: "-", 1: "0.01ms", 43 * time.Microsecond: "0.043ms", 394 * time.Microsecond: "0.394ms", 5 * time.Millisecond: "5ms",

@@ -34,3 +34,23 @@ func TestPlanWithout(t *testing.T) {
 	require.InDelta(t, want[1], rest.Verdicts[1].Share, 1e-9)
 	require.True(t, rest.Without(1).Without(2).Empty())
 }
+
+func TestPlanWithoutTakesTheCandidateOut(t *testing.T) {
+	plan := locality.Decide(viewer, locality.Policy{}, many(2))
+	got := plan.Without(0)
+
+	require.False(t, got.Verdicts[0].In)
+	require.Equal(t, []float64{0, 1}, shares(got))
+	require.True(t, plan.Verdicts[0].In, "the original plan is immutable")
+}
+
+func TestPlanWithoutMovesOnlyTheCandidatesClients(t *testing.T) {
+	plan := locality.Decide(viewer, locality.Policy{}.WithAffinity(), many(4))
+	rest := plan.Without(0)
+
+	for client := range uint64(100) {
+		if want := plan.PickFor(client); want != 0 {
+			require.Equal(t, want, rest.PickFor(client), "client %d", client)
+		}
+	}
+}
