@@ -16,13 +16,7 @@ import (
 
 // selected returns the clusters that A or AAAA answers point to.
 func selected(d *answer.Decision, v6 bool) string {
-	var names []string
-	for i, v := range d.Plan(v6).Verdicts {
-		if v.In {
-			names = append(names, d.Entry.Candidates[i].Cluster)
-		}
-	}
-	return strings.Join(names, " ")
+	return strings.Join(clustersIn(d, d.Plan(v6)), " ")
 }
 
 // TestIPFamilies: main has nine endpoints. other has one, and is a canary in the same zone or a standby far away.
@@ -264,7 +258,23 @@ func TestFailedFamily(t *testing.T) {
 		},
 		{name: "IPv4 of the standby", clusters: []string{"main 9 up up", "standby 1 down up"}, a: "main", aaaa: "main"},
 		{name: "IPv4 while the standby is down", clusters: []string{"main 9 down up", "standby 1 down down"}, aaaa: "main"},
+		{name: "IPv4 everywhere", clusters: []string{"canary 1 down up", "main 9 down up"}, aaaa: "canary main"},
 		{name: "IPv6 everywhere", clusters: []string{"canary 1 up down", "main 9 up down"}, a: "canary main"},
+		{
+			name:     "a standby that is down does not prevent a failover",
+			clusters: []string{"canary 1 down up", "main 9 up up", "standby 1 down down"},
+			a:        "main", aaaa: "canary main", gap: "canary IPv4",
+		},
+		{
+			name:     "a standby that lacks the family does not prevent a failover",
+			clusters: []string{"canary 1 down up", "main 9 up up", "standby 1 none up"},
+			a:        "main", aaaa: "canary main", gap: "canary IPv4",
+		},
+		{
+			name:     "49.9% of the traffic counts as the half that IPv6 needs to fail over",
+			clusters: []string{"main 499 up up", "twin 501 up down"},
+			a:        "main twin", aaaa: "main", gap: "twin IPv6",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w := newWorld(t)
@@ -295,6 +305,32 @@ func TestFailedFamily(t *testing.T) {
 			require.Contains(t, problems[cluster], gaps[0].Text)
 		})
 	}
+}
+
+// TestFailedFamilyOfSingleStackClients: clients with one family treat a failed family like a missing one.
+func TestFailedFamilyOfSingleStackClients(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.IPFamilies = ipfamily.IPv4
+	w.publishChecked("canary 1 up down", "main 9 up up")
+
+	got := w.decider().Decide(w.table.Lookup("web.shop"))
+	require.Equal(t, "canary main", selected(got, false), "A")
+	require.Empty(t, selected(got, true), "AAAA")
+}
+
+// TestNoTakeoverWithoutFailedFamily: DNS selects east, and the tunnel omits it for a port that it lacks. That is no failover.
+func TestNoTakeoverWithoutFailedFamily(t *testing.T) {
+	otherPort := []discovery.Port{{Protocol: discovery.TCP, Port: 8443}}
+	w := fleet{tunnelListens: true, virtualIPs: []string{"10.96.0.7", "fd00:96::7"}, exporters: []exporter{
+		{name: "east", ports: otherPort, service: discovery.Service{Tunnel: true}},
+		{name: "north", service: discovery.Service{Tunnel: true}},
+		{name: "west", pods: discovery.ZoneCount{Ready: 1, Total: 4}},
+	}}.world(t)
+
+	got := explain(t, w.decider(), answer.Question{Name: "web.shop", Port: 443}).Candidates[2]
+	require.Equal(t, "east", got.Cluster)
+	require.Equal(t, "out", got.State)
+	require.NotContains(t, got.Rule, "takes over")
 }
 
 // TestFailedFamilyRemedy: a cluster whose address fails its check does not need another address.

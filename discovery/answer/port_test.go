@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // manyPorts publishes web.shop in clusters east and central. Each has a load balancer, 192.0.2.1
@@ -117,6 +118,115 @@ func TestDeadSecondPort(t *testing.T) {
 			east := explained[slices.IndexFunc(explained, func(c answer.Explained) bool { return c.Cluster == "east" })]
 			require.InDelta(t, tc.want, east.Share, 0.001)
 			require.Equal(t, tc.want == 0, strings.Contains(east.Rule, "in SRV records only"), east.Rule)
+		})
+	}
+}
+
+// TestAddressesAvoidClosedPorts: which clusters are in the A and AAAA records while east has a port down.
+func TestAddressesAvoidClosedPorts(t *testing.T) {
+	web := []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 80}, {Name: "admin", Protocol: discovery.TCP, Port: 9000}}
+	game := []discovery.Port{{Name: "metrics", Protocol: discovery.TCP, Port: 9000}, {Name: "game", Protocol: discovery.UDP, Port: 7777}}
+	down := []uint16{9000}
+	for _, tc := range []struct {
+		name  string
+		fleet fleet
+		want  []string
+	}{
+		{
+			name: "a cluster with all ports up takes over for IPv6 clients too",
+			fleet: fleet{clients: ipfamily.IPv6, exporters: []exporter{
+				{name: "central", ports: web},
+				{name: "east", ports: web, down: down},
+			}},
+			want: []string{"central"},
+		},
+		{
+			name: "49.9% of the traffic counts as the half that is needed to take over",
+			fleet: fleet{exporters: []exporter{
+				{name: "central", ports: web, pods: discovery.ZoneCount{Ready: 499, Total: 499}},
+				{name: "east", ports: web, down: down, pods: discovery.ZoneCount{Ready: 501, Total: 501}},
+			}},
+			want: []string{"central"},
+		},
+		{
+			name: "nothing spills to a standby, even if the cluster that takes over is below the failover threshold",
+			fleet: fleet{exporters: []exporter{
+				{name: "central", ports: web, pods: discovery.ZoneCount{Ready: 2, Total: 5}},
+				{name: "east", ports: web, down: down, pods: discovery.ZoneCount{Ready: 2, Total: 2}},
+				{name: "standby", ports: web, isFar: true},
+			}},
+			want: []string{"central"},
+		},
+		{
+			name:  "a metrics port does not count, even if it is the only one that can be checked",
+			fleet: fleet{exporters: []exporter{{name: "central", ports: game}, {name: "east", ports: game, down: down}}},
+			want:  []string{"central", "east"},
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			got := tc.fleet.decide(t)
+			require.Equal(t, tc.want, clustersIn(got, got.Plan(false)), "A")
+			require.Equal(t, tc.want, clustersIn(got, got.Plan(true)), "AAAA")
+		})
+	}
+}
+
+// TestClosedPortOfStandby: a port that is down in a cluster without traffic changes nothing for address queries.
+func TestClosedPortOfStandby(t *testing.T) {
+	ports := []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 80}, {Name: "admin", Protocol: discovery.TCP, Port: 9000}}
+	standby := exporter{name: "standby", isFar: true, ports: ports, down: []uint16{9000}}
+	got := fleet{exporters: []exporter{{name: "main", ports: ports}, standby}}.decide(t)
+	require.Same(t, got.All, got.Plan(false))
+}
+
+// TestPortServedElsewhere: east's port 9000 is down. It stays in use unless central serves the same port.
+func TestPortServedElsewhere(t *testing.T) {
+	tcp := func(name string, number uint16) discovery.Port {
+		return discovery.Port{Name: name, Protocol: discovery.TCP, Port: number}
+	}
+	http, admin := tcp("http", 80), tcp("admin", 9000)
+	adminUDP := discovery.Port{Name: "admin-udp", Protocol: discovery.UDP, Port: 9000}
+
+	for _, tc := range []struct {
+		name      string
+		east      []discovery.Port // the first is the one that is down
+		central   exporter
+		wantInUse bool
+	}{
+		{
+			name: "a port with the same number replaces it",
+			east: []discovery.Port{admin, http}, central: exporter{ports: []discovery.Port{tcp("console", 9000)}},
+		},
+		{
+			name: "a port with the same name replaces it",
+			east: []discovery.Port{admin, http}, central: exporter{ports: []discovery.Port{tcp("admin", 9001)}},
+		},
+		{
+			name: "two unnamed ports do not have the same name",
+			east: []discovery.Port{tcp("", 9000), http}, central: exporter{ports: []discovery.Port{tcp("", 9001)}}, wantInUse: true,
+		},
+		{
+			name: "a port of another protocol does not replace it",
+			east: []discovery.Port{admin, http}, central: exporter{ports: []discovery.Port{http, adminUDP}}, wantInUse: true,
+		},
+		{
+			name: "its own cluster's UDP port with the same number does not replace it",
+			east: []discovery.Port{admin, http, adminUDP}, central: exporter{ports: []discovery.Port{http}}, wantInUse: true,
+		},
+		{
+			name:    "a cluster without a ready Pod does not replace it",
+			east:    []discovery.Port{admin, http},
+			central: exporter{ports: []discovery.Port{admin}, pods: discovery.ZoneCount{Total: 1}}, wantInUse: true,
+		},
+		{
+			name: "a cluster without an address does not replace it",
+			east: []discovery.Port{admin, http}, central: exporter{ports: []discovery.Port{admin}, host: "lb.example"}, wantInUse: true,
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			tc.central.name = "central"
+			got := fleet{exporters: []exporter{tc.central, {name: "east", ports: tc.east, down: []uint16{9000}}}}.decide(t)
+			require.Equal(t, tc.wantInUse, got.Routes[got.Index("east")].Port(&tc.east[0]) != 0)
 		})
 	}
 }
