@@ -46,7 +46,9 @@ type decision struct {
 func (d *decision) addImporter(x *Exports) {
 	im := d.query.Importer
 	ready, toTunnel := im.Ready, im.TunnelPods
-	own := Backend{Target: Target{Service: im.Key}, Cluster: im.Cluster, Port: d.query.Port, Ready: im.Ready, Direct: true, Forwarding: route.Local}
+	own := Backend{
+		Target: Target{Service: im.Key}, Cluster: im.Cluster, Port: d.query.Port, Ready: im.Ready, Direct: true, Forwarding: route.Local,
+	}
 	switch {
 	case slices.Contains(d.query.Without, im.Cluster):
 		own.Obstacle = Lost
