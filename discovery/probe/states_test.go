@@ -1,0 +1,293 @@
+package probe
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+)
+
+// Results that decide a target's status.
+var (
+	passes       = []result{passed}
+	keepsPassing = []result{passed, passed, passed, passed}
+	refuses      = []result{refused, refused, refused}
+	neverReplies = []result{timedOut, timedOut, timedOut}
+	stops        = []result{passed, timedOut, timedOut, timedOut}
+)
+
+// checkedPort is a target of the cluster east, with the results of its checks.
+type checkedPort struct {
+	at       string
+	host     string // the name that resolves to the address
+	check    discovery.Check
+	isTunnel bool
+	role     pathhealth.Role
+	owner    string
+	results  []result // one for each period, from the first
+}
+
+// checkedCluster is the cluster east, as a prober sees it.
+type checkedCluster struct {
+	ports        []checkedPort // in the order of checks; each belongs to another service
+	pendingHosts []string      // names that await their first lookup
+	rates        schedule.Rates
+	heartbeat    pathhealth.Heartbeat
+}
+
+// record returns a prober that has all results of the cluster, and has published none. Call it within synctest.Test.
+func (c checkedCluster) record(t *testing.T) *Prober {
+	t.Helper()
+	p, err := New(Config{Rates: c.rates})
+	require.NoError(t, err)
+	g := &group{name: "east", turns: p.schedule.AddGroup(), published: noResults, heartbeat: c.heartbeat, hosts: map[string]*host{}}
+	p.groups[g.name] = g
+
+	for _, name := range c.pendingHosts {
+		g.hosts[name] = &host{addrs: newAddrCache()}
+	}
+	var targets []wantedTarget
+	periods := 0
+	for i, port := range c.ports {
+		at := netip.MustParseAddrPort(port.at)
+		target := &Target{Addr: at.Addr(), Port: at.Port(), Host: port.host, Check: port.check, Tunnel: port.isTunnel}
+		targets = append(targets, wantedTarget{target, &pathhealth.Origin{Role: port.role, Owner: cmp.Or(port.owner, "shop"), Service: i}})
+		periods = max(periods, len(port.results))
+		if port.host != "" {
+			g.hosts[port.host] = &host{addrs: newAddrCache()}
+			g.hosts[port.host].addrs.update([]netip.Addr{at.Addr()}, nil, time.Now(), g.isAnyUp)
+		}
+	}
+	g.setProbes(targets, time.Now(), 0)
+	p.updateCheckQuotasLocked()
+
+	for period := range periods {
+		for _, probe := range g.probes {
+			if results := c.ports[probe.observed.Service].results; period < len(results) {
+				observeAll(probe, results[period])
+			}
+		}
+		time.Sleep(p.health.period())
+	}
+	return p
+}
+
+func publishEast(p *Prober) *Snapshot {
+	p.publishLocked(time.Now(), []*group{p.groups["east"]})
+	return p.Snapshot()
+}
+
+func wholeAddress(addr string) discovery.GatewayAddress {
+	return discovery.WholeAddress(netip.MustParseAddr(addr))
+}
+
+func onePort(at string, check discovery.Check) discovery.GatewayAddress {
+	return discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort(at), Check: check}
+}
+
+func TestStatesForAgents(t *testing.T) {
+	type states = map[discovery.GatewayAddress]discovery.GatewayState
+	const tcp, tls, http = discovery.CheckTCP, discovery.CheckTLS, discovery.CheckHTTP
+	up := discovery.GatewayState{Known: true, Up: true}
+	down := discovery.GatewayState{Known: true, Up: false}
+
+	tests := []struct {
+		name         string
+		rates        schedule.Rates
+		ports        []checkedPort
+		want         states
+		wantFailures []discovery.GatewayAddress
+	}{
+		// The ports of one address.
+		{
+			name:  "an address has no state until a port is up or down",
+			ports: []checkedPort{{at: "10.0.0.1:80"}, {at: "10.0.0.1:81", results: []result{timedOut, timedOut}}},
+		},
+		{
+			name: "an address is up if any port is, and its ports that are down have their own state",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: neverReplies},
+				{at: "10.0.0.1:81", results: passes},
+				{at: "10.0.0.1:82", results: refuses, check: http},
+			},
+			want: states{wholeAddress("10.0.0.1"): up, onePort("10.0.0.1:80", tcp): down, onePort("10.0.0.1:82", http): down},
+		},
+		{
+			name: "an address has the lowest RTT of its ports that are up",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: []result{{rtt: 30 * time.Millisecond}}},
+				{at: "10.0.0.1:81", results: []result{{rtt: 10 * time.Millisecond}}},
+				{at: "10.0.0.1:82", results: []result{{rtt: 20 * time.Millisecond}}},
+			},
+			want: states{wholeAddress("10.0.0.1"): {Known: true, Up: true, RTT: 10 * time.Millisecond}},
+		},
+		{
+			name:  "an address is down if none of its checked ports replies",
+			ports: []checkedPort{{at: "10.0.0.1:80", results: neverReplies}, {at: "10.0.0.1:81"}},
+			want:  states{wholeAddress("10.0.0.1"): down},
+		},
+		{
+			name:  "a port that refuses says nothing about its address",
+			ports: []checkedPort{{at: "10.0.0.1:80", results: refuses}},
+			want:  states{onePort("10.0.0.1:80", tcp): down},
+		},
+		{
+			name:  "an address that refuses one port is not down, although another port is silent",
+			ports: []checkedPort{{at: "10.0.0.1:80", results: refuses}, {at: "10.0.0.1:81", results: neverReplies}},
+			want:  states{onePort("10.0.0.1:80", tcp): down, onePort("10.0.0.1:81", tcp): down},
+		},
+		{
+			name: "a tunnel that fails its check is down, although another gateway passes at its port",
+			ports: []checkedPort{
+				{at: "10.0.0.1:443", check: tls, results: passes},
+				{at: "10.0.0.1:443", check: tls, results: []result{badHandshake, badHandshake, badHandshake}, isTunnel: true},
+			},
+			want: states{wholeAddress("10.0.0.1"): up, onePort("10.0.0.1:443", tls): down},
+		},
+		{
+			name: "samples have no state",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: passes, role: pathhealth.Endpoint},
+				{at: "10.0.0.2:7946", results: neverReplies, role: pathhealth.GossipAddress},
+			},
+		},
+
+		// Addresses that the watcher cannot check.
+		{
+			name:  "a gateway without a route stays unchecked, because clients may have its IP family",
+			ports: []checkedPort{{at: "[fd00::1]:80", results: []result{missingRoute}}},
+		},
+		{
+			name:  "a tunnel without a route is down",
+			ports: []checkedPort{{at: "[fd00::1]:80", results: []result{missingRoute}, isTunnel: true}},
+			want:  states{onePort("[fd00::1]:80", tcp): down},
+		},
+		{
+			name:  "a tunnel stays unchecked after any other local error",
+			ports: []checkedPort{{at: "10.0.0.1:80", results: []result{outOfFiles}, isTunnel: true}},
+		},
+
+		// Gateways that are inferred to be down.
+		{
+			name: "gateways that stop together take out the unchecked ones of their namespace and path",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: stops},
+				{at: "10.0.0.2:80", results: stops},
+				{at: "10.0.0.3:80"},
+				{at: "10.0.0.4:80", owner: "bank"},
+				{at: "[fd00::1]:80"},
+			},
+			want: states{wholeAddress("10.0.0.1"): down, wholeAddress("10.0.0.2"): down, wholeAddress("10.0.0.3"): down},
+		},
+		{
+			name:  "a node that stops takes out its ports that await their turn, whether they last passed or refused",
+			rates: schedule.Rates{Total: 100, Group: 100, Address: 2},
+			ports: []checkedPort{
+				{at: "10.0.0.1:30000", results: slices.Concat(keepsPassing, stops)},
+				{at: "10.0.0.1:30001", results: slices.Concat(keepsPassing, stops)},
+				{at: "10.0.0.1:30002", results: passes},
+				{at: "10.0.0.1:30003", results: refuses},
+				{at: "10.0.0.2:30000", results: slices.Concat(keepsPassing, keepsPassing)},
+			},
+			want: states{wholeAddress("10.0.0.1"): down, wholeAddress("10.0.0.2"): up},
+		},
+
+		// Host names that resolve to the same address.
+		{
+			name: "of two TCP checks of one port, the later change counts",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", host: "a.example", results: passes},
+				{at: "10.0.0.1:80", host: "b.example", results: refuses},
+				{at: "10.0.0.2:80", host: "c.example", results: []result{refused, refused, refused, passed, passed}},
+				{at: "10.0.0.2:80", host: "d.example", results: refuses},
+			},
+			want: states{onePort("10.0.0.1:80", tcp): down, wholeAddress("10.0.0.2"): up},
+		},
+		{
+			name: "an HTTP check sends the name, so one that passes is enough",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", host: "a.example", check: http, results: refuses},
+				{at: "10.0.0.1:80", host: "b.example", check: http, results: passes},
+				{at: "10.0.0.1:80", host: "c.example", check: http, results: refuses},
+			},
+			want: states{wholeAddress("10.0.0.1"): up},
+		},
+		{
+			name: "of several HTTP checks that pass, the first name gives the RTT",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", host: "a.example", check: http, results: []result{{rtt: 20 * time.Millisecond}}},
+				{at: "10.0.0.1:80", host: "b.example", check: http, results: []result{{rtt: 10 * time.Millisecond}}},
+			},
+			want: states{wholeAddress("10.0.0.1"): {Known: true, Up: true, RTT: 20 * time.Millisecond}},
+		},
+		{
+			name: "a name that is not checked yet hides no failure",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", host: "a.example", check: http},
+				{at: "10.0.0.1:80", host: "b.example", check: http, results: refuses},
+				{at: "10.0.0.1:80", host: "c.example", check: http},
+			},
+			want: states{onePort("10.0.0.1:80", http): down},
+		},
+
+		// A cluster has at most one state for each check of its quota.
+		{
+			name:  "addresses get their states in the order of checks, and beyond the limit only failures are listed",
+			rates: schedule.Rates{Total: 2, Group: 2},
+			ports: []checkedPort{
+				{at: "10.0.0.4:80", results: passes},
+				{at: "10.0.0.3:80", results: passes},
+				{at: "10.0.0.2:80", results: passes},
+				{at: "10.0.0.1:80", results: neverReplies},
+			},
+			want:         states{wholeAddress("10.0.0.4"): up, wholeAddress("10.0.0.3"): up},
+			wantFailures: []discovery.GatewayAddress{wholeAddress("10.0.0.1")},
+		},
+		{
+			name:  "addresses get their states before ports, and each only once",
+			rates: schedule.Rates{Total: 1, Group: 1},
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: refuses},
+				{at: "10.0.0.2:80", results: neverReplies},
+				{at: "10.0.0.2:81", results: neverReplies},
+			},
+			want:         states{wholeAddress("10.0.0.2"): down},
+			wantFailures: []discovery.GatewayAddress{onePort("10.0.0.1:80", tcp)},
+		},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				got := publishEast(checkedCluster{ports: tc.ports, rates: tc.rates}.record(t)).States()
+
+				require.Equal(t, tc.want, got.Clusters["east"])
+				var gotFailures []discovery.GatewayAddress
+				for port := range got.Verdicts["east"].Failures {
+					gotFailures = append(gotFailures, discovery.GatewayAddress{AddrPort: port.AddrPort, Check: discovery.Check(port.Check)})
+				}
+				require.ElementsMatch(t, tc.wantFailures, gotFailures)
+			})
+		})
+	}
+}
+
+func TestHostsAndEmptyEntriesForAgents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		byName := checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80", host: "a.example"}}}
+		want := map[string]discovery.GatewayHosts{"east": {"a.example": {netip.MustParseAddr("10.0.0.1")}}}
+		require.Equal(t, want, publishEast(byName.record(t)).States().Hosts)
+
+		byAddress := checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80"}}}
+		got := publishEast(byAddress.record(t)).States()
+		require.Empty(t, got.Hosts, "a cluster without host names has no entry")
+		require.Empty(t, got.Clusters, "a cluster without states has no entry")
+	})
+}

@@ -1,0 +1,216 @@
+package probe
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+)
+
+// Package pathhealth tests how evidence becomes a verdict. These rows show that it gets all the evidence.
+func TestVerdictEvidence(t *testing.T) {
+	tests := []struct {
+		name          string
+		cluster       checkedCluster
+		earlier       *pathhealth.ClusterVerdict
+		wantCluster   pathhealth.State
+		wantEndpoints pathhealth.State
+	}{
+		{
+			name:        "a cluster is down if its heartbeats have stopped and nothing replies",
+			cluster:     checkedCluster{heartbeat: pathhealth.HeartbeatStopped, ports: []checkedPort{{at: "10.0.0.1:80", results: stops}}},
+			wantCluster: pathhealth.Down,
+		},
+		{
+			name: "endpoints are down if their sample and the gossip address have stopped replying",
+			cluster: checkedCluster{ports: []checkedPort{
+				{at: "10.0.0.1:80", results: stops, role: pathhealth.Endpoint},
+				{at: "10.0.0.2:7946", results: stops, role: pathhealth.GossipAddress},
+			}},
+			wantCluster:   pathhealth.Undecided,
+			wantEndpoints: pathhealth.Down,
+		},
+		{
+			name:        "what was down stays down until new results can tell",
+			cluster:     checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80"}}},
+			earlier:     &pathhealth.ClusterVerdict{Cluster: pathhealth.Down},
+			wantCluster: pathhealth.Down,
+		},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := tc.cluster.record(t)
+				p.groups["east"].published = &groupSnapshot{verdict: tc.earlier}
+
+				got := publishEast(p).States().Verdicts["east"]
+
+				require.Equal(t, tc.wantCluster, got.Cluster)
+				require.Equal(t, tc.wantEndpoints, got.Endpoints)
+			})
+		})
+	}
+}
+
+func TestFirstResults(t *testing.T) {
+	type progress struct{ isDecided, isFirstRound, isPartial bool }
+	tests := []struct {
+		name    string
+		cluster checkedCluster
+		want    progress
+	}{
+		{
+			name:    "a cluster is decided once all its gateways are up or down",
+			cluster: checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80", results: passes}, {at: "10.0.0.2:80", results: refuses}}},
+			want:    progress{isDecided: true},
+		},
+		{
+			name:    "an unchecked gateway is awaited",
+			cluster: checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80", results: passes}, {at: "10.0.0.2:80"}}},
+			want:    progress{isFirstRound: true},
+		},
+		{
+			name:    "the first lookup of a host name is awaited",
+			cluster: checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80", results: passes}}, pendingHosts: []string{"a.example"}},
+			want:    progress{isFirstRound: true},
+		},
+		{
+			name: "beyond the rates, agents learn that not all addresses have a state",
+			cluster: checkedCluster{
+				rates: schedule.Rates{Total: 1, Group: 1},
+				ports: []checkedPort{{at: "10.0.0.1:80"}, {at: "10.0.0.2:80"}},
+			},
+			want: progress{isFirstRound: true, isPartial: true},
+		},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := tc.cluster.record(t)
+				verdict, _ := publishEast(p).Verdict("east")
+
+				got := progress{isDecided: p.Decided(), isFirstRound: verdict.IsFirstRound, isPartial: verdict.IsPartial}
+				require.Equal(t, tc.want, got)
+			})
+		})
+	}
+}
+
+func TestReportOfLostPath(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := checkedCluster{ports: []checkedPort{
+			{at: "10.0.0.1:80", results: passes},
+			{at: "10.0.0.2:80", results: passes},
+			{at: "10.0.0.3:80"},
+		}}.record(t)
+		publishEast(p)
+
+		time.Sleep(time.Minute)
+		for _, probe := range p.groups["east"].probes[:2] {
+			observeAll(probe, timedOut, timedOut, timedOut)
+		}
+
+		first := publishEast(p)
+		got := first.Cluster("east")
+		require.Equal(t, timedOut.problem, got[0].Error, "a gateway that has failed its own checks keeps their error")
+		require.Equal(t, State{Status: Down, Since: time.Now(), Silent: true, Error: condemnedError}, got[2].State)
+
+		verdict, coverage := first.Verdict("east")
+		require.Equal(t, 3, coverage.Down)
+		require.Equal(t, map[pathhealth.Path]pathhealth.Scope{{}: {Owner: "shop"}}, coverage.Witnessed)
+
+		time.Sleep(time.Minute)
+		second := publishEast(p)
+		require.Equal(t, got, second.Cluster("east"), "the time of the inference stays")
+		require.Same(t, verdict, second.States().Verdicts["east"], "readers compare pointers to find a change")
+	})
+}
+
+// Each row has one port of a node. The node is judged twice: during its outage, and afterwards.
+func TestPortsReturnWithTheirAddress(t *testing.T) {
+	tests := []struct {
+		name                       string
+		before, during, afterwards []result
+		isNeverLost, isStillLost   bool
+		isCheckedEachPeriod        bool
+		want                       Status
+	}{
+		{
+			name:   "a port that fell silent with its address is unchecked again when that returns",
+			before: passes, during: neverReplies,
+			want: Unknown,
+		},
+		{
+			name:   "a port stays down while its address is lost",
+			before: passes, during: neverReplies, isStillLost: true,
+			want: Down,
+		},
+		{
+			name:   "a port that is checked in each period awaits its own result",
+			before: passes, during: neverReplies, isCheckedEachPeriod: true,
+			want: Down,
+		},
+		{
+			name:   "a port that was silent before its address stays down",
+			before: stops, during: neverReplies,
+			want: Down,
+		},
+		{
+			name:   "a port that falls silent alone stays down",
+			before: passes, during: neverReplies, isNeverLost: true,
+			want: Down,
+		},
+		{
+			name:   "a port that has refused since stays down",
+			before: passes, during: neverReplies, afterwards: []result{refused},
+			want: Down,
+		},
+		{
+			name:   "a port that replied during the outage, and fell silent only afterwards, stays down",
+			before: passes, during: []result{timedOut, passed}, afterwards: neverReplies,
+			want: Down,
+		},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				node := checkedCluster{ports: []checkedPort{{at: "10.0.0.1:30000", results: tc.before}, {at: "10.0.0.1:30001"}}}
+				if !tc.isCheckedEachPeriod {
+					node.rates = schedule.Rates{Total: 100, Group: 100, Address: 1}
+				}
+				port := node.record(t).groups["east"].probes[0]
+				lostSince := time.Now().Add(-time.Second)
+				judgement := func(isLost bool) *pathhealth.Judgement {
+					if !isLost {
+						return &pathhealth.Judgement{}
+					}
+					return &pathhealth.Judgement{LostAddresses: map[netip.Addr]time.Time{port.observed.Addr: lostSince}}
+				}
+
+				observeAll(port, tc.during...)
+				port.applyJudgement(judgement(!tc.isNeverLost))
+				observeAll(port, tc.afterwards...)
+				port.applyJudgement(judgement(tc.isStillLost))
+
+				require.Equal(t, tc.want, port.state.Status)
+			})
+		})
+	}
+}
+
+func TestForgottenFailureCountsFromZero(t *testing.T) {
+	p := newProbe(pathhealth.Gateway)
+	observeAll(p, stops...)
+
+	p.forgetFailure()
+	require.False(t, p.observed.IsSilent)
+
+	observeAll(p, timedOut, timedOut)
+	require.Equal(t, Unknown, p.state.Status)
+	require.False(t, p.observed.IsSilent)
+}
