@@ -48,14 +48,13 @@ func (v Verdict) causeText() string {
 		return "no Pod is ready, and its clients wait for isthmus.dev/failover-delay"
 	case text == "":
 		return ""
-	case v.cause.IsDown() && v.Reason.FailsChecks():
-		if v.In {
-			return text + ", but no alternative"
-		}
+	case v.Reason.FailsChecks() && v.In:
+		return text + ", but no alternative"
+	case v.Reason.FailsChecks():
 		return text
 	case v.cause == pathhealth.NoAlternative && v.frozen:
 		return "" // that the local cluster is cut off says more
-	case !v.cause.IsDown() && v.In:
+	case v.In: // it seems lost, and stays
 		return text
 	}
 	return ""

@@ -12,7 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/repo/recorded"
 )
 
-// TestClassifyAgreesWithResolve: what virtual IPs and status read from the records is the path that DNS uses.
+// TestClassifyAgreesWithResolve: what virtual IPs and status read from the records is the route that DNS uses.
 func TestClassifyAgreesWithResolve(t *testing.T) {
 	kinds := map[locality.Reach]route.Kind{
 		locality.ByService: route.Local, locality.ByEndpoint: route.Direct, locality.ByGateway: route.Gateway, locality.ByTunnel: route.Tunnel,
@@ -22,12 +22,12 @@ func TestClassifyAgreesWithResolve(t *testing.T) {
 		c := recorded.Generate(t, seed)
 		view := c.Decider.View()
 		c.Table.Scan(func(e *discovery.Entry) bool {
-			for i, p := range view.Resolve(nil, e) {
-				if export := e.Candidates[i]; p.Reach.OK() && export.Service.Ready() > 0 {
-					require.Equal(t, kinds[p.Reach], view.Classify(export).Kind, "seed %d: %s in %s", seed, e.Key, export.Cluster)
-					seen[kinds[p.Reach]] = true
+			for i, r := range view.Resolve(nil, e) {
+				if export := e.Candidates[i]; r.Reach.OK() && export.Service.Ready() > 0 {
+					require.Equal(t, kinds[r.Reach], view.Classify(export).Kind, "seed %d: %s in %s", seed, e.Key, export.Cluster)
+					seen[kinds[r.Reach]] = true
 				}
-				for _, hop := range p.Hops {
+				for _, hop := range r.Hops {
 					require.NotEqual(t, hop.Addr.IsValid(), hop.Relay != "", "a hop is an address or a relay")
 					require.False(t, netip.MustParsePrefix("100::/64").Contains(hop.Addr), "no placeholder leaves the package")
 				}

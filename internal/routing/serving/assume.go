@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // This file asks what would happen: each method returns a World in which the exports have changed, or a changed name.
@@ -13,7 +14,7 @@ func (w World) Healed() World {
 	w.Observe = nil
 	return w.assuming(func(x *Exports, e *Export) {
 		e.Candidate.Gateway, e.Candidate.Freshness, e.DownPorts = locality.GatewayUp, locality.Fresh, nil
-		e.Candidate.Health.IsDown = false
+		e.Candidate.Health = pathhealth.Health{}
 		if e.Total > 0 || x.IsLocal(e) { // a remote cluster without Pods is no part of the service
 			e.setEndpoints(max(e.Total, 1), max(e.Total, 1))
 		}

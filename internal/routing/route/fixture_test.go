@@ -1,0 +1,158 @@
+package route_test
+
+import (
+	"cmp"
+	"net/netip"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+)
+
+// In all tests, the clients and their watcher are in the cluster west, on the network flat. They use web.shop.
+const web discovery.Key = "web.shop"
+
+// export is one cluster's export of web.shop, and what the watcher of west has found out about that cluster.
+type export struct {
+	cluster discovery.Cluster // by default named east
+	service discovery.Service // by default with the port 80 and one ready Pod
+
+	checks   checks
+	hosts    discovery.GatewayHosts
+	verdict  pathhealth.ClusterVerdict
+	isSilent bool
+}
+
+// checks are results by ADDRESS:PORT, for any kind of check. Port 0 is the whole address.
+type checks map[string]discovery.GatewayState
+
+var (
+	passes = discovery.GatewayState{Known: true, Up: true}
+	fails  = discovery.GatewayState{Known: true}
+)
+
+var (
+	httpPort  = discovery.Port{Name: "http", Protocol: discovery.TCP, Port: 80}
+	adminPort = discovery.Port{Name: "admin", Protocol: discovery.TCP, Port: 81}
+	udpPort   = discovery.Port{Name: "dns", Protocol: discovery.UDP, Port: 53}
+)
+
+func addrs(texts ...string) (all []netip.Addr) {
+	for _, text := range texts {
+		all = append(all, netip.MustParseAddr(text))
+	}
+	return all
+}
+
+// gateway returns a list of one gateway.
+func gateway(kind discovery.GatewayKind, check discovery.Check, at ...string) []discovery.Gateway {
+	return []discovery.Gateway{{Kind: kind, Check: check, Addresses: addrs(at...)}}
+}
+
+func loadBalancer(at ...string) []discovery.Gateway {
+	return gateway(discovery.GatewayLoadBalancer, discovery.CheckTCP, at...)
+}
+
+func tunnelAt(at ...string) []discovery.Gateway {
+	return []discovery.Gateway{{Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS, Port: 7947, Addresses: addrs(at...)}}
+}
+
+func readyAt(at ...string) (all []discovery.Endpoint) {
+	for _, addr := range addrs(at...) {
+		all = append(all, discovery.Endpoint{Addr: addr, Ready: true})
+	}
+	return all
+}
+
+// world is the input of a view. Tests may change it before they call view.
+type world struct {
+	viewer discovery.Viewer
+	live   route.Live
+}
+
+// newWorld publishes exports. The local tunnel listens for web.shop.
+func newWorld(exports ...export) *world {
+	table := discovery.NewTable()
+	states := &discovery.GatewayStates{
+		Clusters: map[string]map[discovery.GatewayAddress]discovery.GatewayState{},
+		Hosts:    map[string]discovery.GatewayHosts{},
+		Verdicts: map[string]*pathhealth.ClusterVerdict{},
+		Ports:    map[discovery.Key][]discovery.VirtualPort{web: {{Protocol: discovery.TCP, Port: 80, At: 20000}}},
+	}
+	silent := map[string]bool{}
+
+	for _, e := range exports {
+		c := e.cluster
+		c.Name = cmp.Or(c.Name, "east")
+		table.Apply(c.Name, discovery.Update{Cluster: &c, Whole: true, Services: []*discovery.Service{e.record()}}, discovery.Version{Epoch: 1})
+
+		states.Clusters[c.Name] = e.checks.byAddress()
+		states.Hosts[c.Name] = e.hosts
+		states.Verdicts[c.Name] = &e.verdict
+		silent[c.Name] = e.isSilent
+	}
+
+	return &world{
+		viewer: discovery.Viewer{Cluster: "west", Network: "flat"},
+		live:   route.Live{Cluster: "west", Table: table, Gateways: states, Liveness: livenessOf(silent)},
+	}
+}
+
+func (e export) record() *discovery.Service {
+	s := e.service
+	s.Namespace, s.Name = web.Split()
+	s.Kind = cmp.Or(s.Kind, discovery.KindClusterIP)
+	if s.Ports == nil {
+		s.Ports = []discovery.Port{httpPort}
+	}
+	if s.Counts == nil {
+		s.Counts = []discovery.ZoneCount{{Ready: 1, Total: 1}}
+	}
+	return &s
+}
+
+func (c checks) byAddress() map[discovery.GatewayAddress]discovery.GatewayState {
+	states := map[discovery.GatewayAddress]discovery.GatewayState{}
+	for text, state := range c {
+		for _, check := range []discovery.Check{0, discovery.CheckTCP, discovery.CheckTLS, discovery.CheckHTTP} {
+			states[discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort(text), Check: check}] = state
+		}
+	}
+	return states
+}
+
+// livenessOf returns a state in which some clusters are silent. Two further ones are heard, so that west is not cut off.
+func livenessOf(silent map[string]bool) *liveness.State {
+	in := liveness.Input{Now: time.Unix(1e9, 0), Local: "west", Clusters: []*discovery.Cluster{{Name: "heard-1"}, {Name: "heard-2"}}}
+	for name := range silent {
+		in.Clusters = append(in.Clusters, &discovery.Cluster{Name: name})
+	}
+	in.Heard = func(cluster string) (time.Time, bool) {
+		if silent[cluster] {
+			return in.Now.Add(-time.Minute), true
+		}
+		return in.Now, true
+	}
+
+	var tracker liveness.Tracker
+	tracker.Update(in)
+	return tracker.State()
+}
+
+func (w *world) view() *route.View { return route.New(&w.viewer, *w.live.Table.Records(), w.live) }
+
+func (w *world) exportOf(cluster string) discovery.Candidate {
+	return discovery.Candidate{Cluster: cluster, Service: w.live.Table.Service(cluster, web)}
+}
+
+// routeTo resolves web.shop, and returns the route to one cluster.
+func (w *world) routeTo(cluster string) route.Route {
+	for _, r := range w.view().Resolve(nil, w.live.Table.Lookup(web)) {
+		if r.Cluster == cluster {
+			return r
+		}
+	}
+	panic(cluster + " does not export " + string(web))
+}
