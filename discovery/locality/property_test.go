@@ -253,3 +253,11 @@ func TestNoOverflow(t *testing.T) {
 		}
 	}
 }
+
+func indexes(n int) []int {
+	all := make([]int, n)
+	for i := range all {
+		all[i] = i
+	}
+	return all
+}

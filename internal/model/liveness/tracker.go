@@ -37,7 +37,8 @@ type Input struct {
 
 	// ListeningSince is when the process started or was resumed. It could receive no heartbeat before.
 	ListeningSince time.Time
-	// ReadySince is when it began to check remote clusters, or zero. The wait for a first heartbeat starts no earlier.
+	// ReadySince is when it began to check remote clusters. The wait for a first heartbeat starts no earlier. While
+	// this is zero, all heartbeats are unknown.
 	ReadySince time.Time
 }
 
@@ -69,7 +70,9 @@ func (t *Tracker) Update(in Input) {
 	remotes := last.recall(in)
 	next := State{clusters: make(map[string]cluster, len(remotes)), reconnectedAt: last.reconnectedAt}
 	next.judgeFreshness(remotes, last.isCutOff, in.Now)
-	judgeHeartbeats(remotes, in)
+	if !in.ReadySince.IsZero() {
+		judgeHeartbeats(remotes, in)
+	}
 	for _, r := range remotes {
 		next.clusters[r.name] = r.cluster
 	}
@@ -169,7 +172,7 @@ func (r *remote) waited(in Input) time.Duration {
 	if r.isHeard() {
 		return waited
 	}
-	return min(waited, in.Now.Sub(cmp.Or(in.ReadySince, in.Now)))
+	return min(waited, in.Now.Sub(in.ReadySince))
 }
 
 // stopsAfter returns the wait after which heartbeats count as stopped. It is longer while some cluster is about to

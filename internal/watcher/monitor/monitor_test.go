@@ -21,15 +21,18 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // board keeps the results that agents would get.
 type board struct {
-	mu          sync.Mutex
-	ready       bool
-	stall       atomic.Int64 // how long the next call of Ready takes
-	states      *discovery.GatewayStates
-	preliminary bool
+	mu           sync.Mutex
+	ready        bool
+	hearsNothing bool
+	stall        atomic.Int64 // how long the next call of Ready takes
+	states       *discovery.GatewayStates
+	preliminary  bool
 }
 
 func (b *board) SetGateways(states *discovery.GatewayStates, preliminary bool) {
@@ -45,7 +48,7 @@ func (b *board) Ready() bool {
 	return b.ready
 }
 
-func (b *board) Heard(string) (time.Time, bool) { return time.Now(), true }
+func (b *board) Heard(string) (time.Time, bool) { return time.Now(), !b.hearsNothing }
 
 func (b *board) setReady() {
 	b.mu.Lock()
@@ -221,6 +224,30 @@ func TestPreliminaryAcrossSuspension(t *testing.T) {
 		time.Sleep(b.Prober.Health().FirstVerdict())
 		_, final = b.board.now()
 		require.True(t, final, "it does not wait forever")
+	})
+}
+
+// TestHeartbeatsAreAwaitedWhileListening: a watcher that is not ready, or is suspended, must not blame remote clusters for that time.
+func TestHeartbeatsAreAwaitedWhileListening(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t, "", nil)
+		b.board.ready = false
+		b.board.hearsNothing = true
+		requireAfter := func(wait time.Duration, want pathhealth.Heartbeat) {
+			t.Helper()
+			time.Sleep(wait)
+			require.Equal(t, want, b.Liveness.State().Heartbeat("east"))
+		}
+		b.live()
+
+		requireAfter(time.Minute, pathhealth.HeartbeatUnknown)
+		require.NotEqual(t, liveness.Fresh, b.Liveness.State().Freshness("east"), "reports do not wait")
+
+		b.board.setReady()
+		requireAfter(20*time.Second, pathhealth.HeartbeatUnknown)
+		b.board.stall.Store(int64(time.Minute))
+		requireAfter(time.Minute+20*time.Second, pathhealth.HeartbeatUnknown)
+		requireAfter(15*time.Second, pathhealth.HeartbeatStopped)
 	})
 }
 

@@ -1,4 +1,4 @@
-package locality_test
+package liveness_test
 
 import (
 	"testing"
@@ -7,8 +7,34 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
+
+func TestIsUnreachable(t *testing.T) {
+	tests := []struct {
+		name           string
+		silence        time.Duration
+		failsAllChecks bool
+		want           bool
+	}{
+		{"a cluster may miss two heartbeats", 30*time.Second - 1, false, false},
+		{"a silent cluster is unreachable", 30 * time.Second, false, true},
+		{"failed checks alone are a fault of its gateways", 12*time.Second - 1, true, false},
+		{"with failed checks, one missed heartbeat is enough", 12 * time.Second, true, true},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			require.Equal(t, tt.want, liveness.IsUnreachable(tt.silence, func() bool { return tt.failsAllChecks }))
+		})
+	}
+}
+
+func TestIsRecent(t *testing.T) {
+	heard := func(cluster string) (time.Time, bool) { return start, cluster == "east" }
+	require.True(t, liveness.IsRecent(heard, "east", start.Add(30*time.Second-1)))
+	require.False(t, liveness.IsRecent(heard, "east", start.Add(30*time.Second)))
+	require.False(t, liveness.IsRecent(heard, "north", start), "it has sent no heartbeat")
+}
 
 func TestJudgeFreshness(t *testing.T) {
 	const s, m, h = time.Second, time.Minute, time.Hour
@@ -34,7 +60,7 @@ func TestJudgeFreshness(t *testing.T) {
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
-			states, cutOff := locality.Judge(tc.since)
+			states, cutOff := liveness.Judge(tc.since)
 			got := ""
 			for _, s := range states {
 				got += string("fsz"[s])
@@ -49,17 +75,17 @@ func TestJudgeProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		since := rapid.SliceOfN(rapid.Map(rapid.Int64(), func(n int64) time.Duration { return time.Duration(n) }), 0, 20).Draw(t, "since")
 		order := rapid.Permutation(indexes(len(since))).Draw(t, "order")
-		states, cutOff := locality.Judge(since)
+		states, cutOff := liveness.Judge(since)
 		moved := make([]time.Duration, len(since))
 		for i, at := range order {
 			moved[i] = since[at]
 		}
-		again, _ := locality.Judge(moved)
+		again, _ := liveness.Judge(moved)
 		frozen := false
 		for i, at := range order {
 			require.Equal(t, states[at], again[i])
-			require.Equal(t, since[at] < locality.SilentAfter, states[at] == locality.Fresh)
-			frozen = frozen || states[at] == locality.Frozen
+			require.Equal(t, since[at] < liveness.SilentAfter, states[at] == liveness.Fresh)
+			frozen = frozen || states[at] == liveness.Frozen
 		}
 		require.Equal(t, cutOff, frozen)
 	})
