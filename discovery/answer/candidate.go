@@ -1,6 +1,8 @@
 package answer
 
 import (
+	"slices"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
@@ -20,10 +22,8 @@ func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidat
 func (s *state) buildRoutes(e *discovery.Entry, resolved []route.Route) ([]Route, []locality.Candidate) {
 	routes := make([]Route, len(e.Candidates))
 	candidates := make([]locality.Candidate, len(e.Candidates))
-	hasClosedPorts := false
 	for i := range resolved {
 		routes[i] = routeOf(&resolved[i])
-		hasClosedPorts = hasClosedPorts || routes[i].closedPorts != nil
 
 		c := &candidates[i]
 		*c = resolved[i].Candidate
@@ -33,7 +33,7 @@ func (s *state) buildRoutes(e *discovery.Entry, resolved []route.Route) ([]Route
 
 	// These steps compare the clusters, so they need all candidates.
 	countServing(e, candidates)
-	if hasClosedPorts {
+	if slices.ContainsFunc(routes, func(r Route) bool { return r.closedPorts != nil }) {
 		reopenUniquePorts(e, routes, candidates) // a port that seems down stays in use if no other cluster serves it
 	}
 	return routes, candidates

@@ -41,9 +41,7 @@ func (l clusterLatency) withStates(states map[discovery.GatewayAddress]discovery
 
 	next := clusterLatency{states: states, bands: make(map[discovery.GatewayAddress]locality.Band, len(states))}
 	for addr, state := range states {
-		if state.Known {
-			next.bands[addr] = locality.NextBand(l.bands[addr], state.RTT)
-		}
+		next.bands[addr] = locality.NextBand(l.bands[addr], state.RTT)
 		isNearest := next.nearest == 0 || state.RTT < next.nearest
 		if state.RTT > 0 && isNearest {
 			next.nearest = state.RTT
@@ -72,8 +70,7 @@ func (l clusterLatency) measure(r *route.Route, service *discovery.Service) (low
 
 		// A band cannot be computed from the time alone, because it also depends on the previous band.
 		band := l.bands[hop.Measured]
-		isLowest := lowestBand == locality.NoBand || band < lowestBand
-		if band != locality.NoBand && isLowest {
+		if lowestBand == locality.NoBand || band < lowestBand {
 			lowestBand = band
 		}
 	}

@@ -3,6 +3,7 @@ package answer_test
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // gap is the time without heartbeats, in seconds since the start.
@@ -61,4 +63,41 @@ func TestPartitionDemotesNoCluster(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRunLogsCutOffOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "west us-west/a 0/1", "east us-east/a 1/1")
+		start := time.Now()
+		heard := func(string) (time.Time, bool) {
+			if time.Since(start) < time.Minute {
+				return start, true
+			}
+			return time.Now(), true
+		}
+		var log strings.Builder
+		source := answer.Source{Table: w.table, Viewer: func() *discovery.Viewer { return w.viewer }, Heard: heard}
+
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		require.NoError(t, answer.New(source, slog.New(slog.NewTextHandler(&log, nil))).Run(ctx))
+		require.Regexp(t, `^\S+0:30\.000\S+ level=WARN .*is cut off.*\n\S+1:00\.000\S+ level=INFO .*resumed"\n$`, log.String())
+	})
+}
+
+// TestSharedTracker: a watcher's decisions read the tracker of its health checks, and leave the updates to those.
+func TestSharedTracker(t *testing.T) {
+	w := newWorld(t, "west us-west/a 0/1", "east us-east/a 1/1")
+	heard := func(string) (time.Time, bool) { return time.Now().Add(-time.Minute), true }
+	var tracker liveness.Tracker
+	source := answer.Source{Table: w.table, Viewer: func() *discovery.Viewer { return w.viewer }, Heard: heard, Liveness: &tracker}
+	d := answer.New(source, slog.New(slog.DiscardHandler))
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.NoError(t, d.Run(ended))
+	require.Nil(t, tracker.State())
+
+	tracker.Update(liveness.Input{Now: time.Now(), Clusters: *w.table.Records(), Local: "west", Heard: heard})
+	require.Equal(t, locality.Frozen, d.Freshness("east"))
 }

@@ -57,7 +57,8 @@ func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	return r
 }
 
-// routeOf converts a route to the form that DNS answers need. A route through the tunnel has no address, because clients get the virtual IP.
+// routeOf converts a route to the form that DNS answers need. A route through the tunnel has no address, because
+// clients get the virtual IP.
 func routeOf(resolved *route.Route) Route {
 	switch resolved.Reach {
 	case locality.ByService, locality.ByEndpoint:
