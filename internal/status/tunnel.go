@@ -36,7 +36,8 @@ func (f *findings) checkTunnels() {
 		for _, c := range e.Candidates {
 			s := c.Service
 			if c.Cluster != f.Cluster {
-				if (never || len(local.Tunnel) == 0) && s.Ready() > 0 && view.Classify(c).IsTunnelOnly() {
+				cannotUseTunnel := never || len(local.Tunnel) == 0
+				if cannotUseTunnel && s.Ready() > 0 && view.Classify(c).IsTunnelOnly() {
 					theirs = append(theirs, s.Namespace+"/"+s.Name+" in "+c.Cluster)
 				}
 				continue

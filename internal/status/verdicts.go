@@ -142,7 +142,8 @@ func (s *State) listVerdicts() (all []api.VerdictRow) {
 		case pathhealth.Up:
 			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
 		case pathhealth.Silent, pathhealth.Undecided:
-			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: "none replies to this watcher"})
+			const evidence = "none replies to this watcher"
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: evidence})
 		}
 	}
 

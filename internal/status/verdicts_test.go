@@ -135,3 +135,20 @@ func TestUncheckedServiceWithoutAlternativeIsANote(t *testing.T) {
 	require.NotContains(t, fmt.Sprint(got.Problems), "shop/s1")
 	require.Empty(t, got.Unavailable)
 }
+
+// TestReportsNameTheSameCause: east exports only UDP, so no health check of it has failed.
+func TestReportsNameTheSameCause(t *testing.T) {
+	const cause = "no heartbeat, and no check gets a reply"
+	_, state := loseEast(t, []*discovery.Service{exportOf(1, 1, discovery.UDP)}, exportOf(2, 1, discovery.UDP))
+	entry := state.Table.Lookup("s1.shop")
+
+	why := state.Decider.Why(entry)
+	require.Equal(t, cause, why[len(why)-1].Rule)
+
+	text, _ := describeObstacle(state.installation(), findObstacle(state.world().Obstacles(entry), "east"))
+	require.Equal(t, "east: "+cause, text)
+
+	check := &failoverCheck{state: state, local: "west", gateways: map[string]map[netip.AddrPort][]probe.Result{}}
+	result := survival.NewPlan(state.world().World, check.subjectOf(impact.GlobalName("s1.shop"))).Judge(survival.Results{})
+	require.Contains(t, fmt.Sprint(result.Findings), "east: "+cause)
+}

@@ -4,8 +4,9 @@
 //  2. The other addresses of its path. They decide for those that have not been checked since, or cannot be, as with UDP.
 //  3. Heartbeats, only where no check can tell.
 //
-// [Judge] turns that evidence into a [ClusterVerdict], which the watcher streams to its agents and tunnels. Package route
-// applies it to each export, and returns a [Health]. The package is pure, and knows neither the table nor how checks run.
+// [Judge] turns that evidence into a [ClusterVerdict], which the watcher streams to its agents and tunnels.
+// internal/routing/route/health.go applies it to each export, and returns a [Health]. The package is pure, and knows
+// neither the table nor how checks run.
 package pathhealth
 
 import (

@@ -12,7 +12,7 @@ import (
 // coverage says which of the cluster's gateways the running checks cover. hasAlternative says whether an undrained
 // cluster could then serve the clients in question.
 func (v *View) ForecastLoss(export discovery.Candidate, coverage pathhealth.Coverage, hasAlternative bool) pathhealth.Cause {
-	switch v.lossEvidence(export, coverage) {
+	switch v.LossEvidence(export, coverage) {
 	case pathhealth.ByCheck:
 		return pathhealth.CheckFailed
 	case pathhealth.ByPath:
@@ -27,8 +27,8 @@ func (v *View) ForecastLoss(export discovery.Candidate, coverage pathhealth.Cove
 	}
 }
 
-// lossEvidence returns the evidence that would show the loss of an export. Better evidence has a greater value.
-func (v *View) lossEvidence(export discovery.Candidate, coverage pathhealth.Coverage) pathhealth.Evidence {
+// LossEvidence returns the evidence that would show the loss of an export. Better evidence has a greater value.
+func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Coverage) pathhealth.Evidence {
 	s := export.Service
 	const tunnelOnly = false
 	r := v.resolve(s.Key(), export, tunnelOnly)
