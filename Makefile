@@ -39,7 +39,7 @@ INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATI
 
 .DEFAULT_GOAL := build
 .PHONY: build demo test help clean copy vet vet-macos lint fmt generate screenshot race integration page smoke e2e-packages \
-  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server soak stress nightly vuln \
+  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server mutate soak stress nightly vuln \
   bench bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline releases released
 
 include test/tools/programs.mk
@@ -125,6 +125,7 @@ SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire 
 
 # What a new reader opens first. test/tools/dense checks these files whole, and others where they have changed.
 CORE_PACKAGES := plugin/isthmus discovery discovery/answer discovery/locality discovery/probe internal/routing/route gossip \
+  internal/model/liveness internal/model/pathhealth \
   gossip/replica/internal/store gossip/replica/internal/publisher internal/watcher internal/watcher/monitor
 CORE_FILES = $(filter-out %_test.go,$(wildcard $(CORE_PACKAGES:%=%/*.go))) discovery/kube/records.go discovery/export/export.go
 
@@ -275,6 +276,15 @@ SEEDS ?= 10000
 
 stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds, and partial failures: 35 minutes
 	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS) -partial-seeds 32
+
+# The code that decides whether a cluster gets traffic, and in which order.
+MUTATED ?= internal/model/liveness internal/model/pathhealth internal/routing/route internal/routing/serving \
+  $(patsubst %,discovery/probe/%.go,target_probe states sample) \
+  $(patsubst %,discovery/locality/%.go,candidate decision eligibility shares spill distribute tiers band pick verdict reason) \
+  $(patsubst %,discovery/answer/%.go,decision candidate latency plan family port tunnel_exports)
+
+mutate: ## check that the rules of health and selection have tests in their own packages; MUTATED=DIR or FILE selects other code
+	GOGC=400 $(GO) run ./test/tools/mutate $(MUTATED)
 
 # Two packages at once. Status 255 stops xargs.
 fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs

@@ -99,8 +99,8 @@ func (in *instrumenter) mutateCondition(condition ast.Expr) {
 
 	closing := ")"
 	if comparison, ok := condition.(*ast.BinaryExpr); ok && movedBoundary[comparison.Op] != token.ILLEGAL {
-		moved := movedBoundary[comparison.Op]
-		closing = fmt.Sprintf(" != (isMutant(%d) && %s == %s))", in.add(condition, moved.String()), in.text(comparison.X), in.text(comparison.Y))
+		boundaryID := in.add(condition, movedBoundary[comparison.Op].String())
+		closing = fmt.Sprintf(" != (isMutant(%d) && %s == %s))", boundaryID, in.text(comparison.X), in.text(comparison.Y))
 	}
 	in.wrap(condition, fmt.Sprintf("mutateCondition(%d, ", id), closing)
 }

@@ -53,7 +53,7 @@ func main() {
 	fmt.Printf("all: caught %d of %d mutants (%.1f %%)\n", total.caught, total.mutants, percent)
 	switch {
 	case total.unexplained > 0:
-		log.Fatalf("%d mutants survive: test each one's rule, delete the code, or add it to test/tools/mutate/survivors.txt", total.unexplained)
+		log.Fatal("for each mutant above, test its rule, delete the code, or explain it in test/tools/mutate/survivors.txt")
 	case percent < minScore:
 		log.Fatalf("the tests catch less than %d %% of the mutants: test more of those in test/tools/mutate/survivors.txt", minScore)
 	}
