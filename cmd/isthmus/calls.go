@@ -117,7 +117,8 @@ func clientTable(w io.Writer, calls api.Calls) {
 		namespace := c.Namespace
 		if namespace == "" {
 			namespace = "(" + c.Unidentified + ")"
-			if c.Direction == accesslog.In && (access.Decision{Outcome: c.Verdict}).Admits() && !slices.Contains(calls.Suggested[c.Service], c.Cluster) {
+			isAdmitted := access.Decision{Outcome: c.Verdict}.Admits()
+			if c.Direction == accesslog.In && isAdmitted && !slices.Contains(calls.Suggested[c.Service], c.Cluster) {
 				unidentified[c.Service] += c.Connections
 			}
 		}

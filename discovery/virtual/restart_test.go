@@ -21,10 +21,12 @@ func TestRestartAfterFailover(t *testing.T) {
 		down, want string
 	}{
 		"no sign of life yet": {east: undecided, northPort: 30080, want: toNorth},
-		"first round":         {east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up, IsFirstRound: true}, northPort: 30080, want: toNorth},
-		"east is back":        {east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up}, northPort: 30080, want: unsplit},
-		"north fails":         {east: undecided, northPort: 30080, down: "192.0.2.2", want: toEast},
-		"outdated port":       {east: undecided, northPort: 30099, want: unsplit},
+		"first round": {
+			east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up, IsFirstRound: true}, northPort: 30080, want: toNorth,
+		},
+		"east is back":  {east: pathhealth.ClusterVerdict{Cluster: pathhealth.Up}, northPort: 30080, want: unsplit},
+		"north fails":   {east: undecided, northPort: 30080, down: "192.0.2.2", want: toEast},
+		"outdated port": {east: undecided, northPort: 30099, want: unsplit},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWest(t)

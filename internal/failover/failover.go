@@ -5,8 +5,8 @@
 //
 // A routed Service (see package routed) lists the tunnel all the time, and the tunnel also connects to the local Pods.
 //
-// The inputs are the local objects, the rankings of package serving, and the ports of discovery/virtual. The outputs are the desired slices, which
-// discovery/kube writes, Events and a [Status] for each Service. Events also record each move of its traffic.
+// The inputs are the local objects, the rankings of package serving, and the ports of discovery/virtual. The outputs are the desired
+// slices, which discovery/kube writes, Events and a [Status] for each Service. Events also record each move of its traffic.
 package failover
 
 import (

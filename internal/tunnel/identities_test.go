@@ -23,7 +23,9 @@ func TestRefusalsForMissingIdentity(t *testing.T) {
 		gaps := &identityGaps{log: slog.New(slog.DiscardHandler), latest: map[report.IdentityGap]timedGap{}}
 		r := recorder{Source: answer.Source{Table: table}, cluster: "east", gaps: gaps, usage: accesslog.NewUsage(prometheus.NewRegistry())}
 		connect := func(c access.Client) {
-			r.Decided(accesslog.Connection{Direction: accesslog.In, Service: "db.shop", ServerCluster: "east", Client: c, Decision: db.Policy("east").Decide(c)})
+			r.Decided(accesslog.Connection{
+				Direction: accesslog.In, Service: "db.shop", ServerCluster: "east", Client: c, Decision: db.Policy("east").Decide(c),
+			})
 		}
 
 		connect(access.Client{Cluster: "west", Namespace: "ads", ServiceAccount: "api", Pod: "api-0"})

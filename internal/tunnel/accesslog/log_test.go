@@ -42,7 +42,8 @@ func TestLogFormat(t *testing.T) {
 		written("", &accesslog.Connection{
 			ID: 255, Direction: accesslog.In, Client: access.Client{Cluster: "west", Namespace: "shop", ServiceAccount: "api", Pod: "api-0"},
 			Address: netip.MustParseAddrPort("10.0.0.1:4711"), Service: "db.shop", Member: "db-0", Port: 5432, ServerCluster: "east",
-			Decision: access.Decision{Outcome: access.Allowed, Reason: "rule west/shop"}, Began: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
+			Decision: access.Decision{Outcome: access.Allowed, Reason: "rule west/shop"},
+			Began:    time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 			Duration: 1500 * time.Millisecond, Sent: 3, Received: 4,
 		}))
 }

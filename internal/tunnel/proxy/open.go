@@ -56,7 +56,8 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		t.log.Warn(message, "service", to.Service, "error", err)
 		t.metrics.countUnserved(to.Service, result, false)
 		c.Refuse()
-		s.to.Trace, s.decision = t.newTrace(expired, c), access.Decision{Outcome: access.Failed, Reason: err.Error()}
+		s.to.Trace = t.newTrace(expired, c)
+		s.decision = access.Decision{Outcome: access.Failed, Reason: err.Error()}
 		t.recordEnd(&s.record)
 		if result == resultLimit {
 			err = fmt.Errorf("%w: %w", ErrLimited, err)
