@@ -28,6 +28,11 @@ type export struct {
 // checks are results by ADDRESS:PORT, for any kind of check. Port 0 is the whole address.
 type checks map[string]discovery.GatewayState
 
+// west is the local cluster. No remote cluster may send its clients to localPod.
+var west = discovery.Cluster{Name: "west", PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}}
+
+const localPod = "10.1.0.1"
+
 var (
 	passes = discovery.GatewayState{Known: true, Up: true}
 	fails  = discovery.GatewayState{Known: true}
@@ -35,6 +40,7 @@ var (
 
 var (
 	httpPort  = discovery.Port{Name: "http", Protocol: discovery.TCP, Port: 80}
+	httpsPort = discovery.Port{Name: "https", Protocol: discovery.TCP, Port: 443}
 	adminPort = discovery.Port{Name: "admin", Protocol: discovery.TCP, Port: 81}
 	udpPort   = discovery.Port{Name: "dns", Protocol: discovery.UDP, Port: 53}
 )
@@ -59,6 +65,19 @@ func tunnelAt(at ...string) []discovery.Gateway {
 	return []discovery.Gateway{{Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS, Port: 7947, Addresses: addrs(at...)}}
 }
 
+func nodePort(port uint16, at string) discovery.Gateway {
+	return discovery.Gateway{Kind: discovery.GatewayNodePort, Port: port, Addresses: addrs(at)}
+}
+
+func behind(gateways ...discovery.Gateway) discovery.Service {
+	return discovery.Service{Gateways: gateways}
+}
+
+// privateCluster returns a cluster whose tunnel is reached through relays.
+func privateCluster(name string, via ...discovery.Relay) discovery.Cluster {
+	return discovery.Cluster{Name: name, Via: via, Tunnel: discovery.RelayGateways(len(via))}
+}
+
 func readyAt(at ...string) (all []discovery.Endpoint) {
 	for _, addr := range addrs(at...) {
 		all = append(all, discovery.Endpoint{Addr: addr, Ready: true})
@@ -72,9 +91,12 @@ type world struct {
 	live   route.Live
 }
 
-// newWorld publishes exports. The local tunnel listens for web.shop.
+// newWorld publishes exports. One from west replaces its default record. The local tunnel listens for web.shop.
 func newWorld(exports ...export) *world {
 	table := discovery.NewTable()
+	version := discovery.Version{Epoch: 1}
+	table.Apply(west.Name, discovery.Update{Cluster: &west, Whole: true}, version)
+
 	states := &discovery.GatewayStates{
 		Clusters: map[string]map[discovery.GatewayAddress]discovery.GatewayState{},
 		Hosts:    map[string]discovery.GatewayHosts{},
@@ -85,8 +107,8 @@ func newWorld(exports ...export) *world {
 
 	for _, e := range exports {
 		c := e.cluster
-		c.Name = cmp.Or(c.Name, "east")
-		table.Apply(c.Name, discovery.Update{Cluster: &c, Whole: true, Services: []*discovery.Service{e.record()}}, discovery.Version{Epoch: 1})
+		c.Name = e.name()
+		table.Apply(c.Name, discovery.Update{Cluster: &c, Whole: true, Services: []*discovery.Service{e.record()}}, version)
 
 		states.Clusters[c.Name] = e.checks.byAddress()
 		states.Hosts[c.Name] = e.hosts
@@ -99,6 +121,8 @@ func newWorld(exports ...export) *world {
 		live:   route.Live{Cluster: "west", Table: table, Gateways: states, Liveness: livenessOf(silent)},
 	}
 }
+
+func (e export) name() string { return cmp.Or(e.cluster.Name, "east") }
 
 func (e export) record() *discovery.Service {
 	s := e.service
@@ -141,6 +165,20 @@ func livenessOf(silent map[string]bool) *liveness.State {
 	return tracker.State()
 }
 
+// with applies a change, which may be nil.
+func (w *world) with(change func(*world)) *world {
+	if change != nil {
+		change(w)
+	}
+	return w
+}
+
+// Changes to a world.
+func requireTunnel(w *world)      { w.viewer.RequireTunnel = true }
+func beforeFirstResults(w *world) { w.live.Gateways = nil }
+func clientsInNorth(w *world)     { w.viewer.Cluster = "north" }
+func clientsInNoCluster(w *world) { w.viewer.Cluster = "" }
+
 func (w *world) view() *route.View { return route.New(&w.viewer, *w.live.Table.Records(), w.live) }
 
 func (w *world) exportOf(cluster string) discovery.Candidate {
@@ -155,4 +193,11 @@ func (w *world) routeTo(cluster string) route.Route {
 		}
 	}
 	panic(cluster + " does not export " + string(web))
+}
+
+func addrsOf(hops []route.Hop) (all []netip.Addr) {
+	for _, hop := range hops {
+		all = append(all, hop.Addr)
+	}
+	return all
 }

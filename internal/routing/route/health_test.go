@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // The ways in which east exports web.shop.
@@ -20,16 +21,17 @@ var (
 	withOnlyUDP        = discovery.Service{Gateways: withCheckNone.Gateways, Ports: []discovery.Port{udpPort}}
 	behindTunnel       = discovery.Service{Tunnel: true}
 	withPods           = discovery.Service{Endpoints: readyAt("192.0.2.1")}
-	externalServer     = discovery.Service{
-		Kind: discovery.KindExternal, Endpoints: readyAt("192.0.2.1"), Gateways: gateway(discovery.GatewayStatic, discovery.CheckTCP, "192.0.2.1"),
-	}
+	annotated          = discovery.Service{Gateways: gateway(discovery.GatewayStatic, discovery.CheckTCP, "192.0.2.1")}
+	externalServer     = discovery.Service{Kind: discovery.KindExternal, Endpoints: withPods.Endpoints, Gateways: annotated.Gateways}
 
 	onSharedNetwork = discovery.Cluster{Network: "flat"}
 	withTunnel      = discovery.Cluster{Tunnel: tunnelAt("192.0.2.1")}
-	withGatewaySet  = discovery.Cluster{
-		GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: loadBalancer("192.0.2.1")}},
-	}
+	withGatewaySet  = clusterWithSet(loadBalancer("192.0.2.1"))
 )
+
+func clusterWithSet(gateways []discovery.Gateway) discovery.Cluster {
+	return discovery.Cluster{GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: gateways}}}
+}
 
 // What the watcher may have found out about east.
 var (
@@ -163,6 +165,7 @@ var healthRules = []healthRule{
 		export{service: behindLoadBalancer, verdict: beyondRates},
 		stays, pathhealth.PathWorks,
 	},
+	{"they do not stand for UDP", export{service: withOnlyUDP, verdict: beyondRates}, stays, pathhealth.NoCause},
 
 	// Row 4: on a shared network, the sampled Pods and gossip have stopped.
 	{
@@ -193,16 +196,37 @@ var healthRules = []healthRule{
 		export{service: behindLoadBalancer, checks: checkPasses, verdict: nothingLeft},
 		leaves, pathhealth.ClusterLost,
 	},
+	{"a static gateway leaves with its cluster", export{service: annotated, verdict: nothingLeft}, leaves, pathhealth.ClusterLost},
 	{"missing heartbeats alone take nothing out", export{service: withOnlyUDP, isSilent: true}, stays, pathhealth.NoCause},
 
 	// A `check: none` that the user has set always passes.
 	{"check: none outlasts its address", export{service: withCheckNone, checks: checkFails}, stays, pathhealth.NoCause},
 	{"check: none outlasts its path", export{service: withCheckNone, verdict: lostPath(everyone)}, stays, pathhealth.NoCause},
 	{"check: none outlasts its cluster", export{service: withCheckNone, verdict: nothingLeft}, stays, pathhealth.NoCause},
+	{
+		"in a gateway set, it also holds for UDP",
+		export{cluster: clusterWithSet(withCheckNone.Gateways), service: discovery.Service{Ports: withOnlyUDP.Ports}, checks: checkFails},
+		stays, pathhealth.NoCause,
+	},
+	{
+		"one gateway with check: none keeps the whole export",
+		export{service: behind(withCheckNone.Gateways[0], nodePort(80, "192.0.2.1")), checks: checkPasses, verdict: nothingLeft},
+		stays, pathhealth.CheckPassed,
+	},
 
 	// An external service does not share the fate of the cluster that lists it.
 	{"an external server outlasts its cluster", export{service: externalServer, verdict: nothingLeft}, stays, pathhealth.NoCause},
 	{"it leaves by its own check", export{service: externalServer, checks: checkFails}, leaves, pathhealth.CheckFailed},
+	{
+		"behind a load balancer, it leaves with the cluster",
+		export{service: discovery.Service{Kind: discovery.KindExternal, Gateways: behindLoadBalancer.Gateways}, verdict: nothingLeft},
+		leaves, pathhealth.ClusterLost,
+	},
+	{
+		"so it does behind a gateway set",
+		export{cluster: clusterWithSet(annotated.Gateways), service: discovery.Service{Kind: discovery.KindExternal}, verdict: nothingLeft},
+		leaves, pathhealth.ClusterLost,
+	},
 	{
 		"on a shared network, it stays by its own check",
 		export{
@@ -221,7 +245,10 @@ var healthRules = []healthRule{
 	},
 	{
 		"on a shared network, a firewall around the watcher does not take it out",
-		export{cluster: onSharedNetwork, service: externalServer, checks: checkFails, verdict: pathhealth.ClusterVerdict{Gossip: pathhealth.Up}},
+		export{
+			cluster: onSharedNetwork, service: externalServer, checks: checkFails,
+			verdict: pathhealth.ClusterVerdict{Gossip: pathhealth.Up},
+		},
 		stays, pathhealth.WatcherBlocked,
 	},
 	{
@@ -383,6 +410,11 @@ func TestTierOfSilentCluster(t *testing.T) {
 		})
 	}
 
+	t.Run("a single writer keeps it only once heartbeats are missing", func(t *testing.T) {
+		require.False(t, newWorld(export{service: singleWriter}, healthyNorth).routeTo("east").Health.KeepsTier)
+		require.True(t, newWorld(export{service: singleWriter, verdict: nothingLeft}, healthyNorth).routeTo("east").Health.KeepsTier)
+	})
+
 	t.Run("an older watcher's checks prove only external servers on a shared network alive", func(t *testing.T) {
 		w := newWorld(
 			export{service: behindNodePort, checks: checkPasses},
@@ -392,4 +424,9 @@ func TestTierOfSilentCluster(t *testing.T) {
 		require.False(t, w.routeTo("east").Health.KeepsTier)
 		require.True(t, w.routeTo("north").Health.KeepsTier)
 	})
+}
+
+// TestOwnerOfTunnel: the operator owns the tunnel, even for a service that still lists gateways.
+func TestOwnerOfTunnel(t *testing.T) {
+	require.Equal(t, pathhealth.Operator, route.OwnerOf(&discovery.Service{Namespace: "shop", Gateways: annotated.Gateways, Tunnel: true}))
 }

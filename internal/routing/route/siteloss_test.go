@@ -53,7 +53,7 @@ func TestForecastLoss(t *testing.T) {
 		},
 		{
 			name: "nothing would take out an external server without a check",
-			east: export{service: discovery.Service{Kind: discovery.KindExternal, Ports: withOnlyUDP.Ports, Gateways: externalServer.Gateways}},
+			east: export{service: discovery.Service{Kind: discovery.KindExternal, Ports: withOnlyUDP.Ports, Gateways: annotated.Gateways}},
 			want: pathhealth.NoCause,
 		},
 		{
