@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"time"
-
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // This file words decisions for people: in the TXT records that answer a _why query, and in `isthmus explain`.
@@ -14,10 +12,6 @@ import (
 
 // Rule returns the text of the rule that decided, for _why and explain.
 func (v Verdict) Rule() string {
-	if text := v.causeText(); text != "" {
-		return text
-	}
-
 	rule := v.Reason.String()
 	if v.isTunnel {
 		rule = cmp.Or(tunnelTexts[v.Reason], rule)
@@ -29,9 +23,12 @@ func (v Verdict) Rule() string {
 		rule += " (" + v.Detail + ")"
 	}
 
+	cause := v.causeText()
 	switch {
 	case v.frozen:
-		return rule + "; no heartbeat from most clusters: local cluster is cut off"
+		return cmp.Or(cause, rule) + "; no heartbeat from most clusters: local cluster is cut off"
+	case cause != "":
+		return cause
 	case v.Stale && v.keepsTier:
 		return rule + "; no heartbeat"
 	case v.Stale:
@@ -52,9 +49,7 @@ func (v Verdict) causeText() string {
 		return text + ", but no alternative"
 	case v.Reason.FailsChecks():
 		return text
-	case v.cause == pathhealth.NoAlternative && v.frozen:
-		return "" // that the local cluster is cut off says more
-	case v.In: // it seems lost, and stays
+	case v.In && v.Reason != ReasonSpare: // it seems lost, and stays. A drain is the more useful hint
 		return text
 	}
 	return ""

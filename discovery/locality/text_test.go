@@ -56,7 +56,7 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a single writer that stays",
-			east: locality.Candidate{Health: healthOf(pathhealth.HeldForOneWriter), Freshness: locality.Frozen}, isOnlyOne: true,
+			east: locality.Candidate{Health: healthOf(pathhealth.HeldForOneWriter), Freshness: locality.Silent}, isOnlyOne: true,
 			want: "no heartbeat, and no check gets a reply, but priorities or a failover delay keep it",
 		},
 		{
@@ -70,9 +70,15 @@ func TestRuleNamesTheCause(t *testing.T) {
 			want: "no heartbeat, and no check gets a reply, but no cluster can take over",
 		},
 		{
-			name: "a cut-off says more than that",
+			name: "a cut-off is named beside the cause",
 			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Freshness: locality.Frozen}, isOnlyOne: true,
-			want: "nearest available; no heartbeat from most clusters: local cluster is cut off",
+			want: "no heartbeat, and no check gets a reply, but no cluster can take over; " +
+				"no heartbeat from most clusters: local cluster is cut off",
+		},
+		{
+			name: "a drain is not hidden",
+			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Spare: true}, isOnlyOne: true,
+			want: "drained, but no alternative",
 		},
 		{
 			name: "a silent cluster",
@@ -83,6 +89,11 @@ func TestRuleNamesTheCause(t *testing.T) {
 			name: "a silent cluster that keeps its tier",
 			east: locality.Candidate{Freshness: locality.Silent, Health: pathhealth.Health{KeepsTier: true}}, isOnlyOne: true,
 			want: "nearest available; no heartbeat",
+		},
+		{
+			name: "a cluster that would keep its tier, and sends heartbeats",
+			east: locality.Candidate{Health: pathhealth.Health{KeepsTier: true}}, isOnlyOne: true,
+			want: "nearest available",
 		},
 		{
 			name: "a running failover delay",
@@ -109,6 +120,10 @@ func TestRuleNamesTheCause(t *testing.T) {
 			require.Equal(t, tt.want, plan.Verdicts[0].Rule())
 		})
 	}
+}
+
+func TestInvalidTierIsOut(t *testing.T) {
+	require.Equal(t, "out", locality.Tier(locality.Tiers).String())
 }
 
 // TestJudgeForwards: the released name keeps its meaning.

@@ -81,6 +81,9 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node
 	if path := s.pathTo(local.Name, c.Name); path != nil {
 		n.Via, n.RTTSeconds = path.Relay, path.RTTSeconds
 	}
+
+	// The map shows where clients can connect. Unlike the problem ClusterUnreachable, which blames the cluster as a
+	// whole, it needs no missed heartbeat if all checks fail.
 	switch silent := s.Silent(c.Name); {
 	case down > 0 && down == len(checks):
 		n.State, n.Reason = "unreachable", "all health checks fail"

@@ -85,14 +85,12 @@ func (f *findings) checkHeldServices() {
 			return true
 		}
 		for i, c := range f.state.Decider.Candidates(e) {
-			cause := c.Health.Cause
-			stays := cause == pathhealth.HeldForOneWriter || cause == pathhealth.NoAlternative
-			if !stays || !f.state.Decider.Decide(e).All.Verdicts[i].In {
+			if c.Health.Evidence != pathhealth.ByHeartbeats || !f.state.Decider.Decide(e).All.Verdicts[i].In {
 				continue
 			}
 
 			// Retiring the cluster is no remedy for a service that no other one exports.
-			if cause == pathhealth.HeldForOneWriter && len(e.Candidates) > 1 {
+			if c.Health.Cause == pathhealth.HeldForOneWriter && len(e.Candidates) > 1 {
 				held[c.Cluster] = append(held[c.Cluster], pathOf(e.Key))
 			} else {
 				unconfirmed = append(unconfirmed, pathOf(e.Key))

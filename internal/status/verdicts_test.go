@@ -136,6 +136,16 @@ func TestUncheckedServiceWithoutAlternativeIsANote(t *testing.T) {
 	require.Empty(t, got.Unavailable)
 }
 
+// TestLostClusterAsLastResortIsANote: the local export counts as an alternative to east, but has no address.
+func TestLostClusterAsLastResortIsANote(t *testing.T) {
+	_, state := loseEast(t, []*discovery.Service{exportOf(1, 1, discovery.UDP)}, exportOf(2, 2, discovery.UDP))
+	local := discovery.Update{Cluster: &discovery.Cluster{Name: "west"}, Services: []*discovery.Service{exportOf(0, 1, discovery.UDP)}}
+	state.Table.Apply("west", local, discovery.Version{Epoch: 2})
+
+	require.Equal(t, pathhealth.ClusterLost, state.Decider.Candidates(state.Table.Lookup("s1.shop"))[0].Health.Cause)
+	require.Contains(t, fmt.Sprint(assess(state).Notes), "none can take over: shop/s1 ")
+}
+
 // TestReportsNameTheSameCause: east exports only UDP, so no health check of it has failed.
 func TestReportsNameTheSameCause(t *testing.T) {
 	const cause = "no heartbeat, and no check gets a reply"
