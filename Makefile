@@ -280,7 +280,7 @@ stress: ## simulate the tunnel under random clients and faults for SEEDS (10000)
 # The code that decides whether a cluster gets traffic, and in which order.
 MUTATED ?= internal/model/liveness internal/model/pathhealth internal/routing/route internal/routing/serving \
   $(patsubst %,discovery/probe/%.go,target_probe states sample) \
-  $(patsubst %,discovery/locality/%.go,candidate decision eligibility shares spill distribute tiers band pick verdict reason) \
+  $(patsubst %,discovery/locality/%.go,candidate decision eligibility shares spill distribute tiers band pick verdict reason text) \
   $(patsubst %,discovery/answer/%.go,decision candidate latency plan family port tunnel_exports)
 
 mutate: ## check that the rules of health and selection have tests in their own packages; MUTATED=DIR or FILE selects other code

@@ -128,6 +128,6 @@ func (s *score) addPackage(dir string, files []string) error {
 
 	s.mutants += mutants
 	s.caught += mutants - len(missed)
-	fmt.Printf("%s: caught %d of %d mutants\n", dir, mutants-len(missed), mutants)
+	fmt.Printf("%s: caught %d of %d mutants, %d by a timeout\n", dir, mutants-len(missed), mutants, p.timeouts.Load())
 	return nil
 }

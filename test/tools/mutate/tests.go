@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -28,6 +29,8 @@ type testedPackage struct {
 	// The results of timeTests.
 	quickTests string        // a pattern for -test.run
 	timeout    time.Duration // after which a mutant counts as caught, because it loops or blocks
+
+	timeouts atomic.Int64 // how many mutants were caught that way. An overloaded machine would inflate it
 }
 
 // testMutants returns how many mutants the files have, and those that the tests miss.
@@ -144,6 +147,10 @@ func (p *testedPackage) timeTests() error {
 		names = append(names, string(match[1]))
 	}
 	p.quickTests = "^(" + strings.Join(names, "|") + ")$"
+
+	if !p.survives(noMutant) { // or every mutant would count as caught
+		return fmt.Errorf("the tests of %s fail if the quick ones run by themselves: make them independent of each other", p.dir)
+	}
 	return nil
 }
 
@@ -165,5 +172,9 @@ func (p *testedPackage) run(id int, flag string) ([]byte, error) {
 	tests := exec.CommandContext(ctx, p.binary(), "-test.short", "-test.failfast", flag)
 	tests.Env = append(os.Environ(), "ISTHMUS_MUTANT="+strconv.Itoa(id), "RAPID_SEED=1", "RAPID_SHRINKTIME=0s", "RAPID_NOFAILFILE=true")
 	tests.Dir = p.dir
-	return tests.CombinedOutput()
+	out, err := tests.CombinedOutput()
+	if ctx.Err() != nil {
+		p.timeouts.Add(1)
+	}
+	return out, err
 }
