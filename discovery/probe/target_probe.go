@@ -14,7 +14,8 @@ import (
 //   - silences counts only failures without any reply. At Health.Unhealthy it sets observed.IsSilent, from which
 //     package pathhealth may infer that other targets are down too. State.Silent describes just the last check.
 //
-// So a port that refuses connections goes Down, but is never silent. states.go passes the result on to the agents.
+// So a port that refuses connections goes Down, but is never silent. A change makes the group due for its next
+// snapshot, in which snapshotOf in states.go reads the state.
 
 // targetProbe is the check state of one target. The prober's lock guards it.
 type targetProbe struct {

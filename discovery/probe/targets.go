@@ -73,8 +73,8 @@ func collectTargets(table *discovery.Table, view *route.View, in clusterInputs) 
 
 // addService adds the targets that one service needs.
 func (c *targetCollector) addService(s *discovery.Service) {
-	path := c.view.Classify(discovery.Candidate{Cluster: c.in.record.Name, Service: s})
-	if path.Kind == route.Direct {
+	class := c.view.Classify(discovery.Candidate{Cluster: c.in.record.Name, Service: s})
+	if class.Kind == route.Direct {
 		c.hasDirectService = true
 		if !route.HasExternalEndpoints(s) { // those may outlive the cluster
 			c.endpoints = appendEndpoints(c.endpoints, s, c.view.Fit)
@@ -83,10 +83,10 @@ func (c *targetCollector) addService(s *discovery.Service) {
 
 	// The service's gateways or tunnel are checked even if local clients connect directly. They are the fallback, and
 	// their RTT gives the cluster's distance.
-	if path.Entry != route.Tunnel {
-		c.addServiceGateways(s, path.Gateways)
+	if class.Entry != route.Tunnel {
+		c.addServiceGateways(s, class.Gateways)
 	} else if !c.in.isTunnelIdle {
-		c.addClusterWide(path.Gateways)
+		c.addClusterWide(class.Gateways)
 	}
 }
 

@@ -153,7 +153,7 @@ func TestRetiredClusterServesOnlyLocalClients(t *testing.T) {
 	_, err = g.Servers("west", web)
 	require.ErrorContains(t, err, "cluster east was retired")
 	require.ErrorContains(t, g.Admit("west"), "cluster east was retired")
-	require.ErrorContains(t, directory{Paths{table, "east"}, g.members}.Relays(), "cluster east was retired")
+	require.ErrorContains(t, directory{Routes{table, "east"}, g.members}.Relays(), "cluster east was retired")
 }
 
 func TestOutdatedHeadlessMember(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 // guard implements tunnel.Guard. Tenants and remote clusters choose the addresses that the tunnel dials, and the tunnel has an
 // identity and a place in the network that they lack. So nothing that is called remote may lead back into the local cluster.
 type guard struct {
-	paths    Paths
+	routes   Routes
 	gateways func() *discovery.GatewayStates
 	pods     *pods.Index
 	own      []netip.Addr   // of this Pod
@@ -30,7 +30,7 @@ func (g guard) CheckAddress(a netip.Addr, remote bool) error {
 	switch at := discovery.Destination(a); {
 	case !remote && isConnectable(a.Unmap()):
 		return nil
-	case !remote || !g.paths.View().Fit(a):
+	case !remote || !g.routes.View().Fit(a):
 		what = "an address of this machine, of a metadata service, or in the local Pod or Service CIDR"
 	case g.isVirtualIP(at): // the CIDRs may be unknown
 		what = "a local virtual IP"
@@ -80,7 +80,7 @@ func (g guard) dialPublished(ctx context.Context, address string) (net.Conn, err
 // An address in the local cluster's own `via` is the administrator's, and may be that of a local egress gateway.
 func (g guard) relayDialer(proxy relay.Proxy) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
-		local := g.paths.View().Local()
+		local := g.routes.View().Local()
 		isConfigured := slices.ContainsFunc(local.Via, func(r discovery.Relay) bool { return r.Address == address })
 		if isConfigured || local.Private() && proxy.Applies(address) {
 			return proxy.Dial(ctx, address)

@@ -15,7 +15,7 @@ import (
 func newGuard(local *discovery.Cluster, virtualIPs ...netip.Addr) guard {
 	table, states := discovery.NewTable(), &discovery.GatewayStates{Virtual: map[discovery.Key][]netip.Addr{"orders.shop": virtualIPs}}
 	table.Apply(local.Name, discovery.Update{Cluster: local, Whole: true}, discovery.Version{Epoch: 1})
-	return guard{paths: Paths{table, local.Name}, gateways: func() *discovery.GatewayStates { return states }, pods: pods.NewIndex()}
+	return guard{routes: Routes{table, local.Name}, gateways: func() *discovery.GatewayStates { return states }, pods: pods.NewIndex()}
 }
 
 func TestCheckAddress(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 // without a restart of the tunnel.
 type relays struct {
 	*relay.Server
-	paths  Paths
+	routes Routes
 	client *relay.Client
 }
 
@@ -28,12 +28,12 @@ func (relays) Protocol() string { return relay.Protocol }
 
 func (r relays) Dial(ctx context.Context, to proxy.Peer) (net.Conn, error) {
 	switch to.Via {
-	case r.paths.Cluster:
+	case r.routes.Cluster:
 		return r.Connect(ctx, to.Cluster)
 	case to.Cluster:
 		return r.client.Dial(ctx, to.Addr)
 	}
-	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr, Incarnation: r.paths.Table.IncarnationOf(to.Via)}, to.Cluster)
+	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr, Incarnation: r.routes.Table.IncarnationOf(to.Via)}, to.Cluster)
 }
 
 // dialWatchers connects to the first local watcher that accepts.

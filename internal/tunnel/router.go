@@ -165,10 +165,10 @@ func (r router) isSilent(cluster string, lastSeen time.Time) bool {
 func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time) health {
 	best := unavailable
 	for _, b := range (serving.World{Source: r.decider}).Rank(queryOf(to)).Backends {
-		// A listener opens before its virtual IP is published, and only that gives a path through the tunnel.
-		awaitsPath := b.Obstacle == serving.NoPath && b.Ready > 0
+		// A listener opens before its virtual IP is published, and only that gives a route through the tunnel.
+		awaitsRoute := b.Obstacle == serving.NoPath && b.Ready > 0
 		switch {
-		case b.Obstacle.Rank() == serving.RankNever && !awaitsPath:
+		case b.Obstacle.Rank() == serving.RankNever && !awaitsRoute:
 		case b.Obstacle == serving.Unreachable && r.isSilent(b.Cluster, lastSeen(b.Cluster)):
 		case b.Export.Serving > 0:
 			return available

@@ -132,24 +132,27 @@ func New(c Config) (*Process, error) {
 	if c.Listen != nil {
 		l.listenTCP = c.Listen
 	}
-	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
+	routes := Routes{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
-	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs, c.ReportsAt}
+	guard := guard{routes, c.Source.Gateways, localPods, c.PodAddrs, c.ReportsAt}
 	client := &relay.Client{Identity: c.Identity, Dial: guard.relayDialer(c.Proxy)}
 	server := relay.NewServer(relay.Config{
-		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
+		Identity: c.Identity, Directory: directory{routes, c.Members}, Watcher: dialWatchers(c.Watchers),
+		Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 		IncarnationOf: c.Source.Table.IncarnationOf,
 	})
 	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated, isAffine: r.isAffine}
 	gaps := &identityGaps{log: l.log, latest: map[report.IdentityGap]timedGap{}}
-	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
+	accessLog := accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer)
+	rec := recorder{c.Source, routes.Cluster, accessLog, gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)
 	blocked := &blockedPorts{ports: map[proxy.Target]*blockedPort{}}
 	t, err := proxy.New(proxy.Config{
-		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
+		Identifier: identifier{c.Source, routes.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
 		Identity: c.Identity, Router: r, Gate: watchingGate{g, blocked}, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
-		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
+		Port: c.Port, Relays: relays{server, routes, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover,
+		Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 		IsListed: c.IsListed, IncarnationOf: c.Source.Table.IncarnationOf,
 	})
 	if err != nil {
@@ -157,13 +160,13 @@ func New(c Config) (*Process, error) {
 	}
 	l.tunnel, perRequest.Tunnel, server.Accept = t, t, t.ServeLink
 	localRelays := func() []string {
-		if c.Members.Retired(paths.Cluster) { // or a relay would send it the links of a rebuilt cluster of the same name
+		if c.Members.Retired(routes.Cluster) { // or a relay would send it the links of a rebuilt cluster of the same name
 			return nil
 		}
-		return paths.View().Local().Relays()
+		return routes.View().Local().Relays()
 	}
 	private := &relay.Private{
-		Client: client, Relays: localRelays, Hops: paths.Hops, Accept: t.ServeLink, IncarnationOf: c.Source.Table.IncarnationOf,
+		Client: client, Relays: localRelays, Hops: routes.Hops, Accept: t.ServeLink, IncarnationOf: c.Source.Table.IncarnationOf,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}
 	return &Process{

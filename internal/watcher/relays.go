@@ -18,9 +18,9 @@ import (
 
 func (w *Watcher) isPrivate() bool { return len(w.config.Via) > 0 }
 
-// paths returns the lookup for the relays and hops of each cluster.
-func (w *Watcher) paths() tunnel.Paths {
-	return tunnel.Paths{Table: w.table, Cluster: w.config.Cluster}
+// routes returns the lookup for the relays and hops of each cluster.
+func (w *Watcher) routes() tunnel.Routes {
+	return tunnel.Routes{Table: w.table, Cluster: w.config.Cluster}
 }
 
 // relayClient returns a client for connections to relays. Only a private cluster uses an HTTP proxy for them: other
@@ -72,7 +72,7 @@ type relayDialer struct {
 // the gossip seeds.
 func (w *Watcher) relayDialers(cluster string) (all []relayDialer) {
 	client := w.relayClient()
-	hops := w.paths().Hops(cluster)
+	hops := w.routes().Hops(cluster)
 	seeds := w.live.Load().Gossip.Join
 
 	// An address in `via` replaces all others.

@@ -17,14 +17,14 @@ import (
 // checkRelayed is the health check of a tunnel behind a relay. For any other target it returns probe.ErrDirect, which
 // tells the prober to connect directly.
 func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Duration, error) {
-	paths := w.paths()
-	relayName := paths.View().RelayAt(t.Cluster, t.Addr)
+	routes := w.routes()
+	relayName := routes.View().RelayAt(t.Cluster, t.Addr)
 	if relayName == "" {
 		return 0, probe.ErrDirect
 	}
 
-	hops := paths.Hops(relayName)
-	if relayName == paths.Cluster { // the local cluster is the relay
+	hops := routes.Hops(relayName)
+	if relayName == routes.Cluster { // the local cluster is the relay
 		hops = w.localHops()
 	}
 	if len(hops) == 0 {

@@ -4320,7 +4320,7 @@ func (x *ClusterGateways) GetVerdict() *ClusterVerdict {
 	return nil
 }
 
-// ClusterVerdict is a pathhealth.Verdict. Its states are those of pathhealth.State.
+// ClusterVerdict is a pathhealth.ClusterVerdict. Its states are those of pathhealth.State.
 type ClusterVerdict struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Paths         []*PathVerdict         `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`

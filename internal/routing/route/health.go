@@ -17,12 +17,12 @@ import (
 //
 // A single writer is a service with priorities or a failover delay. Moving one by mistake can split a database.
 //
-//	     evidence about an export                                 ordinary service      single writer
-//	1    its own check passes                                     stays                 stays
-//	2    its own check fails                                      leaves                leaves
-//	3    the gateways of several services on its path stopped     leaves                leaves
-//	4    on a shared network, the sampled Pods and gossip stopped leaves                leaves
-//	5    heartbeats have stopped, and nothing replies             leaves, if it can     stays
+//	row  evidence about an export                              ordinary service           single writer
+//	1    its own check passes                                  stays                      stays
+//	2    its own check fails                                   leaves                     leaves
+//	3    the gateways of several services on its path stopped  leaves                     leaves
+//	4    on a shared network, sampled Pods and gossip stopped  leaves                     leaves
+//	5    heartbeats have stopped, and nothing replies          leaves for an alternative  stays
 
 // judge returns the health of an export. r has its hops.
 func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) pathhealth.Health {
@@ -52,7 +52,8 @@ func (v *View) findCause(r *Route, s *discovery.Service) pathhealth.Cause {
 	return pathhealth.NoCause // the export is local or has no route
 }
 
-// causeOfHops judges an export that clients reach through gateways or the tunnel.
+// causeOfHops judges an export that clients reach through gateways or the tunnel. Its route has only the healthiest
+// hops, and r.Gateway is their health, from setHealth and inferHealth below.
 func causeOfHops(r *Route, s *discovery.Service, verdict *pathhealth.ClusterVerdict) pathhealth.Cause {
 	evidence := pathhealth.NoEvidence
 	outlivesCluster := false // as a virtual machine does

@@ -324,7 +324,7 @@ func TestAlternativeToLostCluster(t *testing.T) {
 		other         export
 		isAlternative bool
 	}{
-		{"the local cluster is one", export{cluster: discovery.Cluster{Name: "west"}, verdict: nothingLeft}, true},
+		{"the local cluster is one, despite a verdict", export{cluster: discovery.Cluster{Name: "west"}, verdict: nothingLeft}, true},
 		{"a cluster that passes its check is one", healthyNorth, true},
 		{"a cluster that only sends heartbeats is one", export{cluster: north, service: withOnlyUDP}, true},
 		{

@@ -207,7 +207,7 @@ func (d *decision) backendOf(x *Exports, i int, b Backend) Backend {
 func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 	e, c := b.Export, &b.Export.Candidate
 	// An export without a ready endpoint may have no address for that reason alone.
-	lacksPath := !c.Reach.OK() && (c.Reach != locality.NoAddress || e.Ready > 0)
+	lacksRoute := !c.Reach.OK() && (c.Reach != locality.NoAddress || e.Ready > 0)
 	isDown := c.IsDown()
 	isAwaited := c.Holds && e.Serving == 0 && !c.Spare
 	isForwarded := b.Direct || d.mayForward(b)
@@ -225,7 +225,7 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 		return ScaledToZero
 	case c.Reach == locality.Unresolved || c.Reach == locality.NoHost:
 		return Unresolved
-	case lacksPath:
+	case lacksRoute:
 		return NoPath
 	case e.Ready == 0:
 		return Unready

@@ -90,7 +90,7 @@ func New(c Config) (*Monitor, error) {
 		table:    c.Table,
 		replica:  c.Replica,
 		log:      c.Checks.Logger,
-		usage:    usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
+		usage:    usage{routes: tunnel.Routes{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
 		peers:    peers{local: c.Cluster, members: c.Members},
 	}, nil
 }
@@ -137,7 +137,8 @@ func (m *Monitor) allowForSuspension(now time.Time) {
 	}
 }
 
-// updateLiveness follows the heartbeats even before the replica is ready, because reports need them.
+// updateLiveness follows the heartbeats even before the replica is ready, because reports need them. A pass that waits
+// for the tunnels' traffic delays the next update, by the timeout of their reports at most.
 func (m *Monitor) updateLiveness(isReady bool, now time.Time) {
 	if isReady {
 		m.readySince = cmp.Or(m.readySince, now)

@@ -24,7 +24,7 @@ const (
 
 // usage selects the clusters behind relays that are checked. Only the goroutine of Monitor.Run uses it.
 type usage struct {
-	paths   tunnel.Paths
+	routes  tunnel.Routes
 	traffic func(context.Context) []report.Traffic
 
 	relayed []string // the cached result of findRelayed
@@ -37,7 +37,7 @@ type usage struct {
 
 // findIdle returns the clusters behind relays whose tunnels are not in use, if there are many.
 func (u *usage) findIdle(ctx context.Context) map[string]bool {
-	if layout := u.paths.Table.Layout(); layout != u.layout {
+	if layout := u.routes.Table.Layout(); layout != u.layout {
 		u.layout = layout
 		u.relayed = u.findRelayed()
 	}
@@ -58,13 +58,13 @@ func (u *usage) findIdle(ctx context.Context) map[string]bool {
 
 // findRelayed returns the remote clusters that serve something through a tunnel behind a relay.
 func (u *usage) findRelayed() (all []string) {
-	view := u.paths.View()
+	view := u.routes.View()
 	isServed := func(s discovery.Shape) bool { return s.Ready && s.Service.Tunnel }
 
-	for _, c := range *u.paths.Table.Records() {
+	for _, c := range *u.routes.Table.Records() {
 		relays := view.Relays(c.Name)
-		isRelayed := c.Name != u.paths.Cluster && len(relays) > 0 && relays[0] != c.Name
-		if isRelayed && slices.ContainsFunc(u.paths.Table.Shapes(c.Name), isServed) {
+		isRelayed := c.Name != u.routes.Cluster && len(relays) > 0 && relays[0] != c.Name
+		if isRelayed && slices.ContainsFunc(u.routes.Table.Shapes(c.Name), isServed) {
 			all = append(all, c.Name)
 		}
 	}
@@ -76,7 +76,7 @@ func (u *usage) readTraffic(ctx context.Context) {
 	connections := map[string]uint64{}
 	lastUsed := map[string]time.Time{}
 	for _, t := range u.traffic(ctx) {
-		if t.From == u.paths.Cluster {
+		if t.From == u.routes.Cluster {
 			connections[t.To] += t.Calls
 			if t.Open > 0 {
 				lastUsed[t.To] = time.Now()

@@ -20,7 +20,7 @@ func TestUsageLimitsChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, names := discovery.NewTable(), []string{"hub", "self"}
 		var traffic []report.Traffic
-		u := usage{paths: tunnel.Paths{Table: table, Cluster: "self"}, traffic: func(context.Context) []report.Traffic { return traffic }}
+		u := usage{routes: tunnel.Routes{Table: table, Cluster: "self"}, traffic: func(context.Context) []report.Traffic { return traffic }}
 		checked := func() (clusters []string) {
 			web := &discovery.Service{Namespace: "shop", Name: "web", Tunnel: true, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}}}
 			for _, name := range names {

@@ -66,7 +66,8 @@ func (identifying) Revoked(access.Client, proxy.Target) string { return "" }
 func (i identifying) Ended(c accesslog.Connection)             { i.log.Add(&c, accesslog.All) }
 
 func (i identifying) Decided(c accesslog.Connection) {
-	i.usage.Add(accesslog.UsageKey{Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Verdict: c.Decision.Outcome}, c.Verdict.Reason)
+	key := accesslog.UsageKey{Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Verdict: c.Decision.Outcome}
+	i.usage.Add(key, c.Decision.Reason)
 }
 
 // BenchmarkIdentity compares the CPU time of a short connection without identities, with a lookup among 100,000 Pods, and with the log.

@@ -9,18 +9,18 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
-// Paths gives relays their view of the table. It does not wait for the viewer, which a private cluster learns only through a relay.
-type Paths struct {
+// Routes gives relays their view of the table. It does not wait for the viewer, which a private cluster learns only through a relay.
+type Routes struct {
 	Table   *discovery.Table
 	Cluster string // the local one
 }
 
 // View returns the local cluster's current view.
-func (p Paths) View() *route.View { return route.Of(p.Table, p.Cluster) }
+func (r Routes) View() *route.View { return route.Of(r.Table, r.Cluster) }
 
 // Hops returns some addresses of a remote relay.
-func (p Paths) Hops(cluster string) (hops []relay.Hop) {
-	view := p.View()
+func (r Routes) Hops(cluster string) (hops []relay.Hop) {
+	view := r.View()
 	for _, addr := range sample(view.RelayAddresses(cluster)) {
 		hops = append(hops, relay.Hop{Relay: cluster, Addr: addr, Incarnation: view.Record(cluster).Incarnation()})
 	}
@@ -29,7 +29,7 @@ func (p Paths) Hops(cluster string) (hops []relay.Hop) {
 
 // directory implements relay.Directory.
 type directory struct {
-	Paths
+	Routes
 	members Members
 }
 
