@@ -138,11 +138,17 @@ func TestIsAnyDown(t *testing.T) {
 func TestEqual(t *testing.T) {
 	verdicts := func() []*ClusterVerdict {
 		return []*ClusterVerdict{
-			nil, {},
-			{Paths: pathIs(Up)}, {Paths: pathIs(Down)},
-			{Endpoints: Down}, {Gossip: Down}, {Cluster: Down},
-			{IsPartial: true}, {IsFirstRound: true},
-			{Failures: httpsOnly}, {Inherited: httpsOnly},
+			nil,
+			{},
+			{Paths: pathIs(Up)},
+			{Paths: pathIs(Down)},
+			{Endpoints: Down},
+			{Gossip: Down},
+			{Cluster: Down},
+			{IsPartial: true},
+			{IsFirstRound: true},
+			{Failures: httpsOnly},
+			{Inherited: httpsOnly},
 		}
 	}
 	for i, a := range verdicts() {

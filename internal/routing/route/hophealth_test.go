@@ -48,12 +48,14 @@ func TestHealthOfHop(t *testing.T) {
 		// The results for its ports.
 		{
 			"one main port that passes is enough",
-			export{service: webPorts, checks: checks{"192.0.2.1:80": fails, "192.0.2.1:443": passes}}, up,
+			export{service: webPorts, checks: checks{"192.0.2.1:80": fails, "192.0.2.1:443": passes}},
+			up,
 		},
 		{"a main port that is still pending may yet pass", export{service: webPorts, checks: checks{"192.0.2.1:443": fails}}, unchecked},
 		{
 			"a pass outranks a port that cannot be checked",
-			export{service: withPorts(adminPort, udpPort), checks: checks{"192.0.2.1:81": passes}}, up,
+			export{service: withPorts(adminPort, udpPort), checks: checks{"192.0.2.1:81": passes}},
+			up,
 		},
 		{
 			"it is partly up while any secondary port may work",
@@ -71,7 +73,8 @@ func TestHealthOfHop(t *testing.T) {
 		{"nor does a verdict apply to it", localWithVerdict, assumedUp},
 		{
 			"a relay does not wait, because it may be checked only while it is used",
-			export{cluster: privateCluster("east", hub), service: behindTunnel}, assumedUp,
+			export{cluster: privateCluster("east", hub), service: behindTunnel},
+			assumedUp,
 		},
 		{"beyond the rates, it is usable before its first check", export{service: behindLoadBalancer, verdict: beyondRates}, assumedUp},
 		{"that does not hold if the watcher has no route to it", export{service: behindLoadBalancer, verdict: noRoute}, unchecked},
@@ -108,7 +111,8 @@ func TestHealthOfFamilies(t *testing.T) {
 		{
 			"nor has one in which any address passes",
 			addrs("192.0.2.2", v4, "192.0.2.3", v6),
-			checks{"192.0.2.1:0": passes, "192.0.2.2:0": fails, "192.0.2.3:0": fails, "[2001:db8::1]:0": passes}, both, up, false,
+			checks{"192.0.2.1:0": passes, "192.0.2.2:0": fails, "192.0.2.3:0": fails, "[2001:db8::1]:0": passes},
+			both, up, false,
 		},
 		{"a single family that fails is simply down", addrs(v4), checkFails, addrs(v4), down, false},
 		{"that holds for IPv6 too", addrs(v6), checks{"[2001:db8::1]:0": fails}, addrs(v6), down, false},

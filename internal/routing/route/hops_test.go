@@ -32,23 +32,28 @@ func TestHopsOfClients(t *testing.T) {
 		// Addresses.
 		{
 			"a host name stands for its addresses, except a local Pod's",
-			export{service: behindHostName, hosts: resolvesTo(localPod, first)}, addrs(first),
+			export{service: behindHostName, hosts: resolvesTo(localPod, first)},
+			addrs(first),
 		},
 		{
 			"a gateway's addresses outrank its host name",
-			export{service: behind(discovery.Gateway{Addresses: addrs(first), Hostname: "lb.example"})}, addrs(first),
+			export{service: behind(discovery.Gateway{Addresses: addrs(first), Hostname: "lb.example"})},
+			addrs(first),
 		},
 		{
 			"only a tunnel's address stands for a relay",
-			export{cluster: privateCluster("east", hub), service: behind(nodePort(30080, "100::1"))}, addrs("100::1"),
+			export{cluster: privateCluster("east", hub), service: behind(nodePort(30080, "100::1"))},
+			addrs("100::1"),
 		},
 		{
 			"a local gateway may point to a local Pod, but not to the client's own host",
-			export{cluster: west, service: externalHost, hosts: resolvesTo(localPod, "127.0.0.1")}, addrs(localPod),
+			export{cluster: west, service: externalHost, hosts: resolvesTo(localPod, "127.0.0.1")},
+			addrs(localPod),
 		},
 		{
 			"a direct route keeps its hops, for their round-trip time",
-			export{cluster: onSharedNetwork, service: podsAndGateway}, addrs(first),
+			export{cluster: onSharedNetwork, service: podsAndGateway},
+			addrs(first),
 		},
 
 		// Health.
@@ -56,11 +61,13 @@ func TestHopsOfClients(t *testing.T) {
 		{"an unchecked one outranks one that fails", export{service: twoAddresses, checks: checkFails}, addrs(second)},
 		{
 			"one that is assumed to be up ranks with one that passes",
-			export{service: twoAddresses, checks: checkPasses, verdict: beyondRates}, addrs(first, second),
+			export{service: twoAddresses, checks: checkPasses, verdict: beyondRates},
+			addrs(first, second),
 		},
 		{
 			"a failed one stays out while the others need not wait for a check",
-			export{cluster: west, service: externalHost, hosts: resolvesTo(first, second), checks: checkFails}, addrs(second),
+			export{cluster: west, service: externalHost, hosts: resolvesTo(first, second), checks: checkFails},
+			addrs(second),
 		},
 
 		// Rollouts.
@@ -75,7 +82,8 @@ func TestHopsOfClients(t *testing.T) {
 		{"a port that no gateway forwards has no say in that", export{service: withHiddenPort}, addrs(second)},
 		{
 			"a gateway may name the service's port or leave it out",
-			export{service: behind(balancerAt(80, first), balancerAt(0, second))}, addrs(first, second),
+			export{service: behind(balancerAt(80, first), balancerAt(0, second))},
+			addrs(first, second),
 		},
 	}
 	for _, tt := range tests {

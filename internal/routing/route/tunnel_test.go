@@ -103,7 +103,9 @@ func TestRelayAddresses(t *testing.T) {
 	}{
 		{
 			"the address in via wins",
-			discovery.Relay{Cluster: "east", Address: "relay.example:443"}, withTunnel, []string{"relay.example:443"},
+			discovery.Relay{Cluster: "east", Address: "relay.example:443"},
+			withTunnel,
+			[]string{"relay.example:443"},
 		},
 		{"without one, the relay's record has it", discovery.Relay{Cluster: "east"}, withTunnel, []string{"192.0.2.1:7947"}},
 		{"another relay's does not count", discovery.Relay{Cluster: "hub", Address: "hub:443"}, withTunnel, []string{"192.0.2.1:7947"}},
