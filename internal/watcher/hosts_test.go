@@ -13,12 +13,14 @@ import (
 )
 
 func TestSilentClusters(t *testing.T) {
-	all := []*discovery.Cluster{{Name: "archived"}, {Name: "fresh"}, {Name: "local"}, {Name: "lost"}}
-	heard := func(cluster string) (time.Time, bool) {
-		age, wasHeard := map[string]time.Duration{"fresh": 20 * time.Second, "lost": 30 * time.Second}[cluster]
-		return time.Now().Add(-age), wasHeard
-	}
-	require.Equal(t, []string{"archived", "lost"}, silentClusters(all, "local", heard))
+	synctest.Test(t, func(t *testing.T) {
+		all := []*discovery.Cluster{{Name: "archived"}, {Name: "fresh"}, {Name: "local"}, {Name: "lost"}}
+		heard := func(cluster string) (time.Time, bool) {
+			age, wasHeard := map[string]time.Duration{"fresh": 20 * time.Second, "lost": 30 * time.Second}[cluster]
+			return time.Now().Add(-age), wasHeard
+		}
+		require.Equal(t, []string{"archived", "lost"}, silentClusters(all, "local", heard))
+	})
 }
 
 // heartbeatAges has the time since each cluster's last heartbeat.
