@@ -30,7 +30,7 @@ func TestDecideWithoutViewer(t *testing.T) {
 	require.Nil(t, w.decider().Decide(w.table.Lookup("web.shop")))
 }
 
-// TestDecideWithShareIPs: kube-proxy knows no weights, so a cluster with a weight is answered with a virtual IP of its own.
+// TestDecideWithShareIPs: kube-proxy knows no weights, so a cluster with a weight resolves to a virtual IP of its own.
 func TestDecideWithShareIPs(t *testing.T) {
 	nodePort := []discovery.Port{{Protocol: discovery.TCP, Port: 443, Gateway: 30443}}
 	w := fleet{virtualIPs: []string{"10.96.0.7"}, exporters: []exporter{
@@ -52,9 +52,9 @@ func TestOnly(t *testing.T) {
 		wantSame bool     // the decision for all clusters is reused
 	}{
 		{name: "a healthy cluster needs no decision of its own", east: exporter{name: "east"}, wantSame: true},
-		{name: "a drained cluster is answered", east: exporter{name: "east", service: discovery.Service{Drained: true}}},
+		{name: "a drained cluster is in the answer", east: exporter{name: "east", service: discovery.Service{Drained: true}}},
 		{
-			name: "published endpoints are answered even if they fail their readiness probe",
+			name: "published endpoints are in the answer even if they fail their readiness probe",
 			east: exporter{name: "east", pods: discovery.ZoneCount{Ready: 1, NotServing: 1, Total: 1}},
 		},
 	} {

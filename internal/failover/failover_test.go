@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -49,6 +50,7 @@ type west struct {
 	moves     []serving.Move
 	blocked   []serving.BlockedPort
 	checks    map[string]map[discovery.GatewayAddress]discovery.GatewayState
+	verdicts  map[string]*pathhealth.ClusterVerdict
 }
 
 func (w *west) Importers() []*corev1.Service                    { return []*corev1.Service{w.svc} }
@@ -140,7 +142,8 @@ func (w *west) step() {
 	w.world.Listed = slices.Concat(w.added, w.forged)
 	w.world.Now, w.world.Imported = time.Now(), w.Update(w.options, w.ips, w.world.Tunnel)
 	if w.ips = w.ips.Next(w.world); w.ips.Known() {
-		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Clusters: w.checks, Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
+		w.world.Gateways = &discovery.GatewayStates{Clusters: w.checks, Verdicts: w.verdicts, Virtual: w.ips.Usable, Ports: w.ips.Ports}
+		w.world.Existing = map[discovery.Key]virtual.Existing{}
 		for key := range w.ips.Ports {
 			w.world.Existing[key] = virtual.Existing{Addresses: []string{"10.96.1.1"}}
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
@@ -151,6 +152,21 @@ func TestMoveBetweenRemoteClusters(t *testing.T) {
 		want := "TrafficMoved: At T, traffic moved from east, north to north. " +
 			"Cause: east: its tunnel or gateways fail their health checks. Ready endpoints: east 1, north 1"
 		require.Equal(t, []string{want}, w.nextEvents())
+	})
+}
+
+func TestMoveNamesTheCauseOfHealth(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		setVerdict := func(state pathhealth.State) []string {
+			w.verdicts = map[string]*pathhealth.ClusterVerdict{"east": {Cluster: state}}
+			return w.nextEvents()
+		}
+		w.export("north", "shop", "orders", 1)
+		w.settle()
+
+		const cause = "no heartbeat, and no check gets a reply"
+		require.Contains(t, strings.Join(setVerdict(pathhealth.Down), "\n"), "Cause: east: "+cause+". ")
+		require.Contains(t, strings.Join(setVerdict(pathhealth.Up), "\n"), "Cause: east has recovered (before: "+cause+"). ")
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 
 // ForecastLoss predicts the cause that a remote export would get if its whole site stopped replying. With NoCause,
 // nothing would notice. Reports use it to say whether the service would fail over. CheckFailed stands for any cause
-// that the export's own check would lead to.
+// that rests on the export's own check.
 //
 // coverage says which of the cluster's gateways the running checks cover. hasAlternative says whether an undrained
 // cluster could then serve the clients in question.
