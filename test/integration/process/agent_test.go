@@ -71,9 +71,13 @@ func TestAgentWithoutWatcher(t *testing.T) {
 func requireFromDisk(t *testing.T, s *cluster.Set, q cluster.Query) {
 	t.Helper()
 	west, east := s.Clusters[0], s.Clusters[1]
-	// CoreDNS reports ready shortly before the DNS port is open.
-	west.Answers(q.Name, q.Type, east.Gateway)
-	require.True(t, west.AgentReady())
+
+	// The agent opens its readiness port after its DNS port, so the first query must then succeed.
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, west.AgentReady()) })
+	first, err := west.Ask(q)
+	require.NoError(t, err)
+	require.Equal(t, east.Gateway, first.String())
+
 	requireStale(t, west, q)
 	loop := west.Loop(expected(s)...)
 	loop.Goes(2 * len(expected(s)))
