@@ -114,4 +114,7 @@ type Coverage struct {
 	Omitted int
 	// Down counts the ports that are down, so that reports need not read all of them.
 	Down int
+	// StoppedNamespaces are those whose sampled Pods have stopped accepting connections together, sorted, if they are several
+	// and gossip still works. Either the shared network is lost or a new policy shuts the watcher out, so no traffic moves.
+	StoppedNamespaces []string
 }
