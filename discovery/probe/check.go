@@ -25,6 +25,7 @@ type result struct {
 	rtt     time.Duration // how long connecting took; 0 if it didn't connect
 
 	connected  bool // something has accepted the connection
+	refused    bool // something has refused it
 	responds   bool // the server sent an HTTP response, with any status
 	silent     bool // there was no reply, not even a reset
 	isRelayed  bool // it failed on a path through a relay
@@ -73,6 +74,7 @@ func checkPort(ctx context.Context, dial DialFunc, t Target) result {
 		return result{
 			problem:    problem,
 			cause:      cause,
+			refused:    refused,
 			silent:     !refused,
 			localError: errors.Is(err, ErrImpossible),
 			noRoute:    errors.Is(err, ErrNoRoute),

@@ -124,7 +124,7 @@ func (p *Prober) finishJob(j job, r result) (state *State, shouldLog bool) {
 	before := *probe
 	isSample := !probe.isGateway()
 	if isSample {
-		r = r.forSample() // any reply passes, even a refusal
+		r = probe.countAsSample(r)
 	}
 
 	outcome := probe.observe(r, j.began, p.health)

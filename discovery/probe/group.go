@@ -30,10 +30,11 @@ type group struct {
 	firstPeriodProbes int                           // how many were started in the first period; Prober.Decided waits for them
 
 	// The group's part of the Snapshot.
-	heartbeat   pathhealth.Heartbeat // from gossip; it is judged together with the results
-	published   *groupSnapshot
-	publishedAt time.Time
-	urgency     urgency // how soon published must be replaced
+	heartbeat     pathhealth.Heartbeat // from gossip; it is judged together with the results
+	lastHeartbeat time.Time
+	published     *groupSnapshot
+	publishedAt   time.Time
+	urgency       urgency // how soon published must be replaced
 }
 
 // wantedTarget is a target with its origin: the role that it has, and the service and owner that it comes from.
@@ -120,6 +121,23 @@ func compareWanted(x, y wantedTarget) int {
 	xIsGateway := x.origin.Role == pathhealth.Gateway
 	yIsGateway := y.origin.Role == pathhealth.Gateway
 	return cmp.Or(x.compare(y.Target), compareBools(xIsGateway, yIsGateway))
+}
+
+// recordHeartbeat notes what gossip knows of the group's cluster, and reports whether that may change its verdict.
+func (g *group) recordHeartbeat(peer pathhealth.Peer) bool {
+	before := g.lastHeartbeat
+	hasChanged := g.heartbeat != peer.Heartbeat
+	g.heartbeat = peer.Heartbeat
+	g.lastHeartbeat = peer.LastHeartbeat
+	if hasChanged || !peer.LastHeartbeat.After(before) {
+		return hasChanged
+	}
+
+	// Most heartbeats only follow another, but the first one after a refusal makes that count.
+	return slices.ContainsFunc(g.probes, func(p *targetProbe) bool {
+		doubtedSince := p.observed.DoubtedSince
+		return !doubtedSince.IsZero() && !before.After(doubtedSince)
+	})
 }
 
 // recordChange updates the group after a check, given the probe before and after it. It reports whether a snapshot is

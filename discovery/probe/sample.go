@@ -33,7 +33,7 @@ type endpoint struct {
 	namespace, zone string
 	isTCP           bool
 	hash            uint64
-	position        int // how many endpoints of its namespace, zone and IP family come before it
+	position        int // how many similar endpoints come before it: see spread
 }
 
 // appendEndpoints adds the ready endpoints of a service. Those without a TCP port refuse the check, which is a reply too.
@@ -66,36 +66,44 @@ func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
 	})
 	all = slices.CompactFunc(all, func(x, y endpoint) bool { return x.at.Addr() == y.at.Addr() })
 
-	// Put one endpoint of each namespace and zone before the second of any.
-	type stratum struct {
-		namespace, zone string
-		isIPv6          bool
-	}
-	counts := map[stratum]int{}
-	for i, e := range all {
-		in := stratum{e.namespace, e.zone, e.at.Addr().Is6()}
-		all[i].position = counts[in]
-		counts[in]++
-	}
-	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.position, y.position) })
+	// Spread each namespace over its zones, and then let the namespaces take turns.
+	spread(all, func(e *endpoint) stratum { return stratum{e.namespace, e.zone, e.at.Addr().Is6()} })
+	spread(all, func(e *endpoint) stratum { return stratum{namespace: e.namespace, isIPv6: e.at.Addr().Is6()} })
 
 	sampled := map[int]int{} // by IP family
 	for _, e := range all {
 		family := e.at.Addr().BitLen()
 		switch {
 		case sampled[family] < fewEndpoints:
-			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.Endpoint))
+			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.Endpoint, e.namespace))
 		case sampled[family] < maxEndpoints:
-			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.SpareEndpoint))
+			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.SpareEndpoint, e.namespace))
 		}
 		sampled[family]++
 	}
 	return sample
 }
 
-func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role) wantedTarget {
+// stratum is what similar endpoints have in common.
+type stratum struct {
+	namespace, zone string
+	isIPv6          bool
+}
+
+// spread puts one endpoint of each stratum before the second of any, and otherwise keeps their order.
+func spread(all []endpoint, stratumOf func(*endpoint) stratum) {
+	counts := map[stratum]int{}
+	for i := range all {
+		in := stratumOf(&all[i])
+		all[i].position = counts[in]
+		counts[in]++
+	}
+	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.position, y.position) })
+}
+
+func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role, namespace string) wantedTarget {
 	target := &Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
-	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator}}
+	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator, Namespace: namespace}}
 }
 
 // dropUnneededSamples removes the spares from a group's targets unless it needs them now, and records that choice.
@@ -107,29 +115,44 @@ func (g *group) dropUnneededSamples(targets []wantedTarget) []wantedTarget {
 	return slices.DeleteFunc(targets, func(t wantedTarget) bool { return t.origin.Role == pathhealth.SpareEndpoint })
 }
 
-// needsSpares reports whether, of the few endpoints that are always checked, some are silent and none replies.
+// needsSpares reports whether, of the few endpoints that are always checked, some fail and none passes.
 func (g *group) needsSpares() bool {
-	isAnySilent := false
+	isAnyFailing := false
 	for _, probe := range g.probes {
 		if probe.observed.Role == pathhealth.Endpoint {
 			if probe.isPassing {
 				return false
 			}
-			isAnySilent = isAnySilent || probe.silences > 0
+			isAnyFailing = isAnyFailing || probe.isFailing()
 		}
 	}
-	return isAnySilent
+	return isAnyFailing
 }
 
-// forSample returns a result as it counts for a sample. Any reply passes, even a refusal, and nothing reads the RTT.
-func (r result) forSample() result {
-	if r.localError {
-		return r
-	}
-
+// countAsSample returns a result as it counts for a sample. A refusal passes if the port has never accepted a connection,
+// as with a UDP server. Nothing reads the RTT.
+func (p *targetProbe) countAsSample(r result) result {
 	r.rtt = 0
-	if !r.silent {
+	if r.refused && p.observed.AcceptedAt.IsZero() {
 		r.problem = ""
 	}
 	return r
+}
+
+// stoppedNamespaces returns what a group reports as Coverage.StoppedNamespaces. Those that it has reported stay until an
+// endpoint accepts a connection, because the endpoints that have stopped are replaced over time.
+func (g *group) stoppedNamespaces(j *pathhealth.Judgement) []string {
+	isAccepting := func(p *targetProbe) bool {
+		return p.isEndpoint() && p.isPassing && !p.observed.IsRefused
+	}
+
+	switch {
+	case j.Gossip == pathhealth.Down, j.Endpoints == pathhealth.Down, j.Endpoints == pathhealth.NotChecked:
+		return nil
+	case len(j.StoppedNamespaces) > 1 && j.Gossip == pathhealth.Up:
+		return j.StoppedNamespaces
+	case slices.ContainsFunc(g.probes, isAccepting):
+		return nil
+	}
+	return g.published.coverage.StoppedNamespaces
 }

@@ -128,6 +128,16 @@ func TestSampleSelection(t *testing.T) {
 			wantAmongAlways: []string{"10.0.0.1:80", "10.0.0.2:80"},
 		},
 		{
+			name: "each namespace gets one endpoint before another gets its second zone",
+			services: []discovery.Service{
+				service("shop", webPort, manyPods, readyPods(50, "10.2.0.1", "b"), readyPods(50, "10.3.0.1", "c")),
+				service("bank", webPort, readyPods(1, "10.0.0.1", "a")),
+				service("ops", webPort, readyPods(1, "10.0.0.2", "a")),
+			},
+			wantAlways: 3, wantSpares: 13,
+			wantAmongAlways: []string{"10.0.0.1:80", "10.0.0.2:80"},
+		},
+		{
 			name: "endpoints with a TCP port come first",
 			services: []discovery.Service{
 				service("shop", dnsPort, manyPods),
@@ -169,7 +179,8 @@ func TestSparesAreChecked(t *testing.T) {
 		{name: "not before the first results", endpoints: [][]result{nil, nil}},
 		{name: "as soon as one endpoint gets no reply, and none replies", endpoints: [][]result{{timedOut}, nil}, want: true},
 		{name: "not while one endpoint replies", endpoints: [][]result{stops, passes}},
-		{name: "not while one endpoint refuses, which is a reply too", endpoints: [][]result{stops, refuses}},
+		{name: "not while one endpoint refuses, as it always has", endpoints: [][]result{stops, refuses}},
+		{name: "as soon as an endpoint refuses what it used to accept", endpoints: [][]result{{passed, refused}}, want: true},
 		{name: "not after a local error", endpoints: [][]result{{outOfFiles}}},
 		{name: "also while a spare replies", endpoints: [][]result{stops}, spare: passes, want: true},
 	}
@@ -179,7 +190,7 @@ func TestSparesAreChecked(t *testing.T) {
 			addProbe := func(role pathhealth.Role, results []result) {
 				p := newProbe(role)
 				for _, r := range results {
-					observeAll(p, r.forSample())
+					observeAll(p, p.countAsSample(r))
 				}
 				g.probes = append(g.probes, p)
 			}
@@ -187,8 +198,8 @@ func TestSparesAreChecked(t *testing.T) {
 				addProbe(pathhealth.Endpoint, results)
 			}
 			addProbe(pathhealth.SpareEndpoint, tc.spare)
-			always := sampleTarget("east", netip.MustParseAddrPort("10.0.0.1:80"), pathhealth.Endpoint)
-			spare := sampleTarget("east", netip.MustParseAddrPort("10.0.0.2:80"), pathhealth.SpareEndpoint)
+			always := sampleTarget("east", netip.MustParseAddrPort("10.0.0.1:80"), pathhealth.Endpoint, "shop")
+			spare := sampleTarget("east", netip.MustParseAddrPort("10.0.0.2:80"), pathhealth.SpareEndpoint, "shop")
 
 			got := g.dropUnneededSamples([]wantedTarget{always, spare})
 
@@ -203,16 +214,57 @@ func TestResultForSample(t *testing.T) {
 	localError := result{problem: "connect: not possible from here", localError: true}
 	tests := []struct {
 		name         string
+		earlier      []result
 		result, want result
 	}{
-		{name: "a refusal passes", result: refused, want: result{}},
+		{name: "a refusal passes at a port that has never accepted", earlier: refuses, result: refused, want: result{refused: true}},
+		{name: "a refusal fails at a port that has", earlier: passes, result: refused, want: refused},
 		{name: "a timeout fails", result: timedOut, want: timedOut},
 		{name: "a local error never passes", result: localError, want: localError},
 		{name: "the RTT is dropped", result: result{connected: true, rtt: time.Millisecond}, want: passed},
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
-			require.Equal(t, tc.want, tc.result.forSample())
+			p := newProbe(pathhealth.Endpoint)
+			observeAll(p, tc.earlier...)
+			require.Equal(t, tc.want, p.countAsSample(tc.result))
+		})
+	}
+}
+
+func TestStoppedNamespacesAreReported(t *testing.T) {
+	const up, down, silent, undecided = pathhealth.Up, pathhealth.Down, pathhealth.Silent, pathhealth.Undecided
+	one, two := []string{"shop"}, []string{"bank", "shop"}
+	tests := []struct {
+		name              string
+		gossip, endpoints pathhealth.State
+		stopped, earlier  []string
+		sample            []result
+		want              []string
+	}{
+		{name: "several are reported while gossip works", gossip: up, endpoints: silent, stopped: two, want: two},
+		{name: "one is not", gossip: up, endpoints: silent, stopped: one},
+		{name: "they wait until gossip is known to work", gossip: undecided, endpoints: undecided, stopped: two},
+		{name: "they stay while new Pods never reply", gossip: up, endpoints: silent, earlier: two, sample: neverReplies, want: two},
+		{name: "they stay while new Pods refuse", gossip: up, endpoints: up, earlier: two, sample: refuses, want: two},
+		{name: "they end when a Pod accepts", gossip: up, endpoints: up, earlier: two, sample: passes},
+		{name: "they end with gossip", gossip: down, endpoints: undecided, earlier: two},
+		{name: "they end when the Pods are out", gossip: undecided, endpoints: down, earlier: two},
+		{name: "they end with the last export on the shared network", gossip: up, endpoints: pathhealth.NotChecked, earlier: two},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			pod, gossip := newProbe(pathhealth.Endpoint), newProbe(pathhealth.GossipAddress)
+			observeAll(gossip, passed)
+			for _, r := range tc.sample {
+				observeAll(pod, pod.countAsSample(r))
+			}
+			g := &group{probes: []*targetProbe{pod, gossip}, published: &groupSnapshot{}}
+			g.published.coverage.StoppedNamespaces = tc.earlier
+
+			j := pathhealth.Judgement{StoppedNamespaces: tc.stopped}
+			j.Gossip, j.Endpoints = tc.gossip, tc.endpoints
+			require.Equal(t, tc.want, g.stoppedNamespaces(&j))
 		})
 	}
 }

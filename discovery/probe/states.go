@@ -67,18 +67,20 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 
 	s.coverage = p.coverageOf(g, s.results)
 	s.coverage.Witnessed = judgement.Witnessed // the owners for which the checks would show the loss of each path
+	s.coverage.StoppedNamespaces = g.stoppedNamespaces(&judgement)
 	return s
 }
 
 // judge has package pathhealth decide which of the group's paths and addresses work.
 func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 	in := pathhealth.Input{
-		Observations: make([]*pathhealth.Observation, len(g.probes)),
-		Heartbeat:    g.heartbeat,
-		Period:       h.period(),
-		Notice:       h.FirstVerdict(), // how long it takes to notice a dead target
-		Now:          now,
-		TakesTurns:   g.takesTurns(),
+		Observations:  make([]*pathhealth.Observation, len(g.probes)),
+		Heartbeat:     g.heartbeat,
+		LastHeartbeat: g.lastHeartbeat,
+		Period:        h.period(),
+		Notice:        h.FirstVerdict(), // how long it takes to notice a dead target
+		Now:           now,
+		TakesTurns:    g.takesTurns(),
 	}
 	for i, probe := range g.probes {
 		in.Observations[i] = &probe.observed

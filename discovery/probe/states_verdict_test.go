@@ -57,6 +57,35 @@ func TestVerdictEvidence(t *testing.T) {
 	}
 }
 
+func TestHeartbeatRequestsVerdict(t *testing.T) {
+	const recent, stopped = pathhealth.HeartbeatRecent, pathhealth.HeartbeatStopped
+	tests := []struct {
+		name          string
+		result        result
+		before, after time.Duration // the last heartbeat, relative to the check
+		state         pathhealth.Heartbeat
+		want          bool
+	}{
+		{name: "when heartbeats stop", result: passed, state: stopped, want: true},
+		{name: "at the first heartbeat after a refusal", result: refused, after: time.Second, state: recent, want: true},
+		{name: "not at the second", result: refused, before: time.Second, after: 11 * time.Second, state: recent},
+		{name: "not without a new one", result: refused, state: recent},
+		{name: "not after a pass", result: passed, after: time.Second, state: recent},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			probe := newProbe(pathhealth.Endpoint)
+			observeAll(probe, tc.result)
+			checkedAt := probe.observed.CheckedAt
+			g := &group{probes: []*targetProbe{probe}, heartbeat: recent, lastHeartbeat: checkedAt.Add(tc.before)}
+
+			peer := pathhealth.Peer{Heartbeat: tc.state, LastHeartbeat: checkedAt.Add(tc.after)}
+			require.Equal(t, tc.want, g.recordHeartbeat(peer))
+			require.False(t, g.recordHeartbeat(peer), "it is recorded")
+		})
+	}
+}
+
 func TestFirstResults(t *testing.T) {
 	type progress struct{ isDecided, isFirstRound, isPartial bool }
 	tests := []struct {

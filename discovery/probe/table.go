@@ -73,12 +73,11 @@ func (p *Prober) syncGroups(records []*discovery.Cluster, peers map[string]pathh
 	defer p.mu.Unlock()
 
 	for _, g := range p.groups {
-		switch heartbeat := peers[g.name].Heartbeat; {
+		switch {
 		case discovery.FindCluster(records, g.name) == nil:
 			delete(p.inputs, g.name)
 			p.removeGroupLocked(g)
-		case g.heartbeat != heartbeat:
-			g.heartbeat = heartbeat
+		case g.recordHeartbeat(peers[g.name]):
 			p.requestPublishLocked(g)
 		}
 	}

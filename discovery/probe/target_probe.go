@@ -47,6 +47,11 @@ var uncheckedState = &State{}
 // isGateway reports whether the target is checked for its own sake, unlike a sample, which stands for its cluster.
 func (p *targetProbe) isGateway() bool { return p.observed.Role == pathhealth.Gateway }
 
+// isEndpoint reports whether the target is in the sample of a cluster's endpoints.
+func (p *targetProbe) isEndpoint() bool {
+	return p.observed.Role == pathhealth.Endpoint || p.observed.Role == pathhealth.SpareEndpoint
+}
+
 // isFailing reports whether the last check has failed. A new probe is neither passing nor failing.
 func (p *targetProbe) isFailing() bool { return !p.isPassing && p.streak > 0 }
 
@@ -126,6 +131,7 @@ func (p *targetProbe) setState(state State) {
 		p.state = new(state)
 	}
 	p.observed.HasNoRoute = state.isUnusable()
+	p.observed.IsDown = state.Status == Down
 }
 
 // countResult continues or ends the streaks of results and of silence.
@@ -144,10 +150,27 @@ func (p *targetProbe) countResult(r result, began time.Time, h Health) {
 		p.silences++
 	} else {
 		p.silences = 0
-		p.observed.RepliedAt = began
-		p.observed.IsHollow = r.connected && !p.provesServer(r) // a load balancer may accept for a dead cluster
+		p.recordReply(r, began)
 	}
 	p.observed.IsSilent = p.silences >= h.Unhealthy
+}
+
+// recordReply notes what kind of reply a check has got. observed.IsSilent is still that of the check before.
+func (p *targetProbe) recordReply(r result, began time.Time) {
+	o := &p.observed
+	o.RepliedAt = began
+	o.IsRefused = r.refused
+	o.IsHollow = r.connected && !p.provesServer(r) // a load balancer may accept for a dead cluster
+	if !r.refused {
+		o.AcceptedAt = began
+	}
+
+	switch {
+	case !o.IsRefused && !o.IsHollow:
+		o.DoubtedSince = time.Time{}
+	case o.DoubtedSince.IsZero() || o.IsSilent:
+		o.DoubtedSince = began
+	}
 }
 
 // provesServer reports whether a check that got its connection has reached a server, and not just a load balancer. That of

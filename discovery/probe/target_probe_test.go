@@ -15,7 +15,7 @@ import (
 // The ways in which a check ends.
 var (
 	passed       = result{connected: true}
-	refused      = result{problem: "connect: connection refused"}
+	refused      = result{problem: "connect: connection refused", refused: true}
 	timedOut     = result{problem: "connect: timed out", cause: finding.ConnectTimeout, silent: true}
 	badHandshake = result{problem: "tls: connection closed", cause: finding.HandshakeFailed, connected: true}
 	badStatus    = result{problem: "http: status 503", connected: true, responds: true}
@@ -142,7 +142,8 @@ func TestTargetStatus(t *testing.T) {
 func TestTargetObservation(t *testing.T) {
 	first := time.Unix(1000, 0)
 	second, third, fourth := first.Add(time.Second), first.Add(2*time.Second), first.Add(3*time.Second)
-	checkTimes := []time.Time{first, second, third, fourth}
+	fifth := fourth.Add(time.Second)
+	checkTimes := []time.Time{first, second, third, fourth, fifth}
 
 	tests := []struct {
 		name    string
@@ -153,38 +154,56 @@ func TestTargetObservation(t *testing.T) {
 		{
 			name:    "a pass is a reply",
 			results: []result{passed},
-			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first},
+			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first, AcceptedAt: first},
 		},
 		{
 			name:    "two checks without a reply do not make a target silent",
 			results: []result{passed, timedOut, timedOut},
-			want:    pathhealth.Observation{CheckedAt: third, RepliedAt: first, SilentSince: second},
+			want:    pathhealth.Observation{CheckedAt: third, RepliedAt: first, AcceptedAt: first, SilentSince: second},
 		},
 		{
 			name:    "three checks without a reply make a target silent, since the first of them",
 			results: []result{passed, timedOut, timedOut, timedOut},
-			want:    pathhealth.Observation{CheckedAt: fourth, RepliedAt: first, SilentSince: second, IsSilent: true},
+			want: pathhealth.Observation{
+				CheckedAt: fourth, RepliedAt: first, AcceptedAt: first, SilentSince: second, IsSilent: true, IsDown: true,
+			},
 		},
 		{
 			name:    "a refusal is a reply, and ends the silence",
 			results: []result{timedOut, timedOut, timedOut, refused},
-			want:    pathhealth.Observation{CheckedAt: fourth, RepliedAt: fourth, SilentSince: first},
+			want: pathhealth.Observation{
+				CheckedAt: fourth, RepliedAt: fourth, SilentSince: first, IsDown: true, IsRefused: true, DoubtedSince: fourth,
+			},
+		},
+		{
+			name:    "refusals are in doubt since the first of them, although one check gets lost",
+			results: []result{passed, refused, timedOut, refused},
+			want: pathhealth.Observation{
+				CheckedAt: fourth, RepliedAt: fourth, AcceptedAt: first, SilentSince: third, IsDown: true, IsRefused: true, DoubtedSince: second,
+			},
+		},
+		{
+			name:    "a refusal after a silence is in doubt again",
+			results: []result{refused, timedOut, timedOut, timedOut, refused},
+			want: pathhealth.Observation{
+				CheckedAt: fifth, RepliedAt: fifth, SilentSince: second, IsDown: true, IsRefused: true, DoubtedSince: fifth,
+			},
 		},
 		{
 			name:    "a connection that is only accepted may come from the load balancer of a dead cluster",
 			results: []result{badHandshake},
-			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first, IsHollow: true},
+			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first, AcceptedAt: first, IsHollow: true, DoubtedSince: first},
 		},
 		{
 			name:    "an HTTP response proves a server, whatever its status",
 			results: []result{badHandshake, badStatus},
-			want:    pathhealth.Observation{CheckedAt: second, RepliedAt: second},
+			want:    pathhealth.Observation{CheckedAt: second, RepliedAt: second, AcceptedAt: second},
 		},
 		{
 			name:    "a gossip address that accepts proves no watcher",
 			role:    pathhealth.GossipAddress,
 			results: []result{passed},
-			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first, IsHollow: true},
+			want:    pathhealth.Observation{CheckedAt: first, RepliedAt: first, AcceptedAt: first, IsHollow: true, DoubtedSince: first},
 		},
 		{
 			name:    "a local error is no evidence",
@@ -199,7 +218,9 @@ func TestTargetObservation(t *testing.T) {
 		{
 			name:    "the loss of a route that has worked is silence",
 			results: []result{passed, missingRoute, missingRoute, missingRoute},
-			want:    pathhealth.Observation{CheckedAt: fourth, RepliedAt: first, SilentSince: second, IsSilent: true},
+			want: pathhealth.Observation{
+				CheckedAt: fourth, RepliedAt: first, AcceptedAt: first, SilentSince: second, IsSilent: true, IsDown: true,
+			},
 		},
 	}
 	for _, tc := range tests {

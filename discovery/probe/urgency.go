@@ -60,6 +60,8 @@ func (g *group) urgencyOf(before, after *targetProbe) urgency {
 		return urgent // the target was inferred to be down, but it has replied
 	case before.observed.IsSilent != after.observed.IsSilent:
 		return urgent // this may condemn other targets, or bring them back
+	case before.observed.IsRefused != after.observed.IsRefused:
+		return urgent // whether anything accepts connections decides whether refusals count
 	case before.state == after.state:
 		return upToDate // states are immutable, so any change gives a new pointer
 	case equalExceptRTT(*before.state, *after.state):

@@ -30,7 +30,7 @@ var (
 // What the checks of a port have seen.
 var (
 	replies     = repliedAt(secondsAgo(1))
-	onlyAccepts = Observation{CheckedAt: secondsAgo(1), RepliedAt: secondsAgo(1), IsHollow: true}
+	onlyAccepts = Observation{CheckedAt: secondsAgo(1), RepliedAt: secondsAgo(1), IsHollow: true, DoubtedSince: secondsAgo(600)}
 	awaitsTurn  = repliedAt(secondsAgo(9)) // before the ports that have stopped fell silent
 
 	missedOneCheck   = Observation{CheckedAt: secondsAgo(3), RepliedAt: secondsAgo(8), SilentSince: secondsAgo(3)}
@@ -46,12 +46,14 @@ var (
 
 // repliedAt returns the checks of a port that replied to its last one.
 func repliedAt(lastCheck time.Time) Observation {
-	return Observation{CheckedAt: lastCheck, RepliedAt: lastCheck}
+	return Observation{CheckedAt: lastCheck, RepliedAt: lastCheck, AcceptedAt: lastCheck}
 }
 
 // stoppedAfter returns the checks of a port that has missed all of them since a reply. The last one was 2 s ago.
 func stoppedAfter(lastReply time.Time) Observation {
-	return Observation{CheckedAt: secondsAgo(2), RepliedAt: lastReply, SilentSince: lastReply.Add(period), IsSilent: true}
+	return Observation{
+		CheckedAt: secondsAgo(2), RepliedAt: lastReply, AcceptedAt: lastReply, SilentSince: lastReply.Add(period), IsSilent: true,
+	}
 }
 
 // port returns the observation of a port. Unless it has an address, judge gives it its own IPv4 address.
@@ -71,6 +73,9 @@ func judge(in Input, ports []Observation) Judgement {
 	in.Now = now
 	in.Period = period
 	in.Notice = notice
+	if in.Heartbeat == HeartbeatRecent && in.LastHeartbeat.IsZero() {
+		in.LastHeartbeat = secondsAgo(3)
+	}
 	for i, o := range ports {
 		if !o.Addr.IsValid() {
 			o.Addr = netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})

@@ -2,6 +2,7 @@ package pathhealth
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -9,6 +10,8 @@ import (
 type Input struct {
 	Observations []*Observation
 	Heartbeat    Heartbeat
+	// LastHeartbeat is zero if none has arrived.
+	LastHeartbeat time.Time
 	// Period is the time between two checks of a port, unless the ports take turns. Notice is how long its verdict takes.
 	Period, Notice time.Duration
 	Now            time.Time
@@ -22,6 +25,8 @@ type Judgement struct {
 	LostAddresses map[netip.Addr]time.Time
 	// Witnessed says for whom each path would be down if all its gateways stopped replying.
 	Witnessed map[Path]Scope
+	// StoppedNamespaces are those whose sampled endpoints have stopped while none accepts connections, sorted.
+	StoppedNamespaces []string
 }
 
 // Condemns reports whether a gateway is down with its address or its path, whatever its own last result is.
@@ -32,6 +37,8 @@ func (j *Judgement) Condemns(o *Observation) bool {
 
 // Judge turns the evidence about a cluster into the health of its paths.
 func Judge(in Input) Judgement {
+	in.Observations = in.discountRefusals()
+
 	paths := map[Path]observations{}
 	var endpoints, gossip observations
 	for _, o := range in.Observations {
@@ -57,6 +64,7 @@ func Judge(in Input) Judgement {
 	j.Gossip = in.judgeGossip(gossip.filter((*Observation).isCheckable))
 	j.Endpoints = in.judgeEndpoints(endpoints, j.Gossip)
 	j.Cluster = in.judgeCluster()
+	j.StoppedNamespaces = findStoppedNamespaces(endpoints)
 	return j
 }
 
@@ -71,7 +79,7 @@ func (in *Input) findWitnesses(all observations) observations {
 	}
 
 	// The others may have had their last turn minutes ago. They no longer count once a whole period of checks has got no reply.
-	lastReply := all.lastReply()
+	lastReply := all.latest(func(o *Observation) time.Time { return o.RepliedAt })
 	if !all.has(func(o *Observation) bool { return o.CheckedAt.Sub(lastReply) >= in.Period }) {
 		return nil
 	}
@@ -91,7 +99,7 @@ func (in *Input) judgePath(path Path, gateways observations) PathVerdict {
 	case !gateways.has((*Observation).replies):
 		return PathVerdict{State: Silent}
 	}
-	return PathVerdict{State: Up}
+	return PathVerdict{State: in.judgeReplies(gateways)}
 }
 
 // findLostAddresses finds the dead ones among addresses whose ports take turns, such as nodes.
@@ -116,7 +124,7 @@ func (in *Input) findLostAddresses() map[netip.Addr]time.Time {
 	for addr, ports := range suspects {
 		scope := in.findWitnesses(ports).scope()
 		if !ports.has(func(o *Observation) bool { return o.replies() && !scope.Covers(o.Owner) }) {
-			lost[addr] = ports.lastReply().Add(-in.Period)
+			lost[addr] = ports.latest(func(o *Observation) time.Time { return o.RepliedAt }).Add(-in.Period)
 		}
 	}
 	return lost
@@ -124,14 +132,12 @@ func (in *Input) findLostAddresses() map[netip.Addr]time.Time {
 
 // judgeGossip falls back on heartbeats if no address has ever replied: the cluster may be private, or connect only in one direction.
 func (in *Input) judgeGossip(addresses observations) State {
-	isStopped := in.Heartbeat == HeartbeatStopped
-	isAlive := func(o *Observation) bool { return o.replies() && (!o.IsHollow || in.Heartbeat == HeartbeatRecent) }
 	switch {
-	case addresses.has(isAlive):
-		return Up
-	case addresses.has((*Observation).replies) && !isStopped:
-		return Undecided
-	case addresses.has((*Observation).hasReplied), isStopped:
+	case in.Heartbeat == HeartbeatStopped: // whatever replies at its address is no running watcher
+		return Down
+	case addresses.has((*Observation).replies):
+		return in.judgeReplies(addresses)
+	case addresses.has((*Observation).hasReplied):
 		return Down
 	case in.Heartbeat == HeartbeatRecent:
 		return Up
@@ -151,7 +157,7 @@ func (in *Input) judgeEndpoints(sample observations, gossip State) State {
 	case len(sample) == 0:
 		return NotChecked
 	case sample.has((*Observation).replies):
-		return Up
+		return in.judgeReplies(sample)
 	case isPending, !sample.has(func(o *Observation) bool { return o.IsSilent || o.HasNoRoute }):
 		return Undecided
 	case hasJustStopped && gossip == Down:
@@ -162,18 +168,31 @@ func (in *Input) judgeEndpoints(sample observations, gossip State) State {
 	return Undecided
 }
 
+// findStoppedNamespaces returns the namespaces in which sampled endpoints have stopped, unless any accepts connections.
+func findStoppedNamespaces(sample observations) (namespaces []string) {
+	if sample.has((*Observation).accepts) {
+		return nil
+	}
+
+	for _, o := range sample.filter((*Observation).hasStopped) {
+		namespaces = append(namespaces, o.Namespace)
+	}
+	slices.Sort(namespaces)
+	return slices.Compact(namespaces)
+}
+
 // judgeCluster decides whether there is any sign of life.
 func (in *Input) judgeCluster() State {
 	if in.Heartbeat == HeartbeatRecent {
 		return Up
 	}
 
-	isOfCluster := func(o *Observation) bool { return o.Kind != External && o.isCheckable() && !o.IsHollow }
-	own := observations(in.Observations).filter(isOfCluster)
+	mayShowLife := func(o *Observation) bool { return o.isOfCluster() && o.isCheckable() && !o.IsHollow }
+	own := observations(in.Observations).filter(mayShowLife)
 	isPending := len(own) > 0 && !own.has((*Observation).isChecked)
 	switch {
 	case own.has((*Observation).replies) && in.findWitnesses(own).scope() == Scope{}:
-		return Up
+		return in.judgeReplies(own)
 	case in.Heartbeat == HeartbeatUnknown, isPending:
 		return Undecided
 	}

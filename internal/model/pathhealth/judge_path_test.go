@@ -99,7 +99,7 @@ func TestJudgePath(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			path := Path{Kind: tt.ports[0].Kind}
 			for _, takesTurns := range []bool{false, true} {
-				got := judge(Input{TakesTurns: takesTurns}, tt.ports)
+				got := judge(Input{Heartbeat: HeartbeatRecent, TakesTurns: takesTurns}, tt.ports)
 				require.Equal(t, tt.want, got.Paths[path], "TakesTurns: %t", takesTurns)
 			}
 		})

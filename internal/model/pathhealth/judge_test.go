@@ -98,10 +98,10 @@ func TestJudgeGossip(t *testing.T) {
 		want      State
 	}{
 		{
-			name:      "a reply outranks stopped heartbeats",
+			name:      "stopped heartbeats outrank any reply",
 			heartbeat: HeartbeatStopped,
 			ports:     []Observation{port(gossip, replies)},
-			want:      Up,
+			want:      Down,
 		},
 		{
 			name:      "one address that replies is enough",
@@ -207,11 +207,11 @@ func TestJudgeEndpoints(t *testing.T) {
 			wantCluster: Down,
 		},
 		{
-			name:        "Pods are only silent while the gossip address replies, even without heartbeats",
+			name:        "a gossip address that refuses keeps neither the Pods nor the cluster without heartbeats",
 			heartbeat:   HeartbeatStopped,
-			ports:       []Observation{port(pod, stopped), port(gossip, replies)},
-			want:        Silent,
-			wantCluster: Up,
+			ports:       []Observation{port(pod, stopped), port(gossip, refusesSince(secondsAgo(600)))},
+			want:        Down,
+			wantCluster: Down,
 		},
 		{
 			name:        "Pods are only silent while the gossip address accepts and heartbeats arrive",

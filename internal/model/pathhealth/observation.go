@@ -24,6 +24,8 @@ type Origin struct {
 	Owner string // see Scope
 	// Service tells the services of a cluster apart. Those with lower numbers are checked first.
 	Service int
+	// Namespace is that of a sampled endpoint.
+	Namespace string
 }
 
 // Observation is what the checks of one port have seen. Its times are those at which the checks began.
@@ -35,8 +37,16 @@ type Observation struct {
 	// SilentSince is the first check after that. IsSilent reports that enough have followed it for a verdict.
 	SilentSince time.Time
 	IsSilent    bool
-	// IsHollow reports that the last reply only accepted the connection. A load balancer may do so for a dead cluster.
-	IsHollow bool
+	// AcceptedAt is the last check that got its connection. IsDown reports that enough checks have failed, in any way.
+	AcceptedAt time.Time
+	IsDown     bool
+
+	// IsRefused reports that the last reply was a refusal, and IsHollow that it only accepted the connection. Both may
+	// come from something in front of a dead cluster. DoubtedSince is the first such reply since the port was silent or
+	// proved its server, and is zero after any other reply.
+	IsRefused, IsHollow bool
+	DoubtedSince        time.Time
+
 	// HasNoRoute reports that the watcher has never been able to check it.
 	HasNoRoute bool
 }
@@ -48,6 +58,19 @@ func (o *Observation) hasReplied() bool { return !o.RepliedAt.IsZero() }
 
 // replies reports whether the port has replied, and has not been found silent since.
 func (o *Observation) replies() bool { return o.hasReplied() && !o.IsSilent }
+
+// accepts reports whether the port's last reply has accepted the connection, and it has not been found silent since.
+func (o *Observation) accepts() bool { return o.replies() && !o.IsRefused }
+
+// hasStopped reports whether the port has fallen silent, or has gone down by refusing what it used to accept.
+func (o *Observation) hasStopped() bool {
+	hasClosed := o.IsDown && !o.AcceptedAt.IsZero()
+	return hasClosed || o.hasReplied() && o.IsSilent
+}
+
+// isOfCluster reports whether the port is a gateway or an endpoint that fails with its cluster. A gossip address is not:
+// a running watcher would show itself by heartbeats.
+func (o *Observation) isOfCluster() bool { return o.Kind != External && o.Role != GossipAddress }
 
 func (o *Observation) isCheckable() bool { return !o.HasNoRoute }
 
@@ -69,10 +92,10 @@ func (all observations) filter(matches func(*Observation) bool) (some observatio
 	return some
 }
 
-func (all observations) lastReply() (last time.Time) {
+func (all observations) latest(timeOf func(*Observation) time.Time) (last time.Time) {
 	for _, o := range all {
-		if o.RepliedAt.After(last) {
-			last = o.RepliedAt
+		if at := timeOf(o); at.After(last) {
+			last = at
 		}
 	}
 	return last
@@ -102,6 +125,8 @@ const (
 // Peer is what a watcher knows of a remote cluster, beside its records and its checks.
 type Peer struct {
 	Heartbeat Heartbeat
+	// LastHeartbeat is zero if none has arrived.
+	LastHeartbeat time.Time
 	// Gossip has the last known addresses of its watchers.
 	Gossip []netip.AddrPort
 	// IsTunnelIdle reports that its tunnel is behind a relay and not in use, so that it is not checked.

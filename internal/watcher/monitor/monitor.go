@@ -91,7 +91,7 @@ func New(c Config) (*Monitor, error) {
 		replica:  c.Replica,
 		log:      c.Checks.Logger,
 		usage:    usage{routes: tunnel.Routes{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
-		peers:    peers{local: c.Cluster, members: c.Members},
+		peers:    peers{local: c.Cluster, members: c.Members, heard: c.Replica.Heard},
 	}, nil
 }
 

@@ -15,6 +15,7 @@ import (
 type peers struct {
 	local   string                // the local cluster
 	members func() []replica.Peer // may be nil
+	heard   liveness.HeardFunc
 
 	last    map[string]pathhealth.Peer // the result of the last update
 	records []*discovery.Cluster       // the input of the last update
@@ -31,6 +32,7 @@ func (p *peers) update(records []*discovery.Cluster, heartbeats *liveness.State,
 		}
 
 		peer := pathhealth.Peer{Heartbeat: heartbeats.Heartbeat(c.Name), Gossip: addresses[c.Name], IsTunnelIdle: idle[c.Name]}
+		peer.LastHeartbeat, _ = p.heard(c.Name)
 		isReplaced := discovery.FindCluster(p.records, c.Name).Incarnation().Contradicts(c.Incarnation())
 		if len(peer.Gossip) == 0 && !isReplaced {
 			peer.Gossip = p.last[c.Name].Gossip

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -11,7 +12,8 @@ import (
 
 func TestSuccessorInheritsNoGossipAddress(t *testing.T) {
 	members := []replica.Peer{{Cluster: "east", Addr: "192.0.2.1:7946"}}
-	p := peers{members: func() []replica.Peer { return members }}
+	neverHeard := func(string) (time.Time, bool) { return time.Time{}, false }
+	p := peers{members: func() []replica.Peer { return members }, heard: neverHeard}
 	blue, green := []*discovery.Cluster{{Name: "east", UID: "blue"}}, []*discovery.Cluster{{Name: "east", UID: "green"}}
 	p.update(blue, nil, nil)
 

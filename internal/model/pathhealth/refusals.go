@@ -1,0 +1,65 @@
+package pathhealth
+
+import "time"
+
+// A refused connection usually shows that its host is up. But routers, firewalls and kube-proxy also refuse for the
+// dead, and a load balancer may accept for them. This file says when such replies do not count.
+
+// discountRefusals returns the observations as they count. If a cluster has stopped both its heartbeats and accepting
+// connections at about the same time, it seems dead, and all that is refused for it counts as silence.
+func (in *Input) discountRefusals() observations {
+	all := observations(in.Observations)
+	if in.Heartbeat != HeartbeatStopped {
+		return all
+	}
+
+	lastAccept := all.filter((*Observation).isOfCluster).latest(func(o *Observation) time.Time { return o.AcceptedAt })
+	if lastAccept.IsZero() || lastAccept.Sub(in.LastHeartbeat).Abs() > sameOutage {
+		return all
+	}
+
+	discounted := make(observations, len(all))
+	for i, o := range all {
+		discounted[i] = o
+		if o.IsRefused && o.isOfCluster() {
+			discounted[i] = o.silentAfter(lastAccept)
+		}
+	}
+	if isAnyAccepting := len(in.findWitnesses(discounted.filter((*Observation).isOfCluster))) == 0; isAnyAccepting {
+		return all
+	}
+	return discounted
+}
+
+// silentAfter returns the observation of a port that refuses, as if it had got no reply after some time.
+func (o *Observation) silentAfter(end time.Time) *Observation {
+	silent := *o
+	if o.RepliedAt.After(end) {
+		silent.RepliedAt = end
+	}
+	if !o.IsSilent {
+		silent.SilentSince = o.CheckedAt
+		silent.IsSilent = o.IsDown || o.AcceptedAt.IsZero() // one that used to accept needs the usual number of failures
+	}
+	return &silent
+}
+
+// judgeReplies returns the state of a path, a sample or a cluster that replies. A reply that may have come from something
+// in front of the cluster counts only once a later heartbeat has arrived. Until then the state is Undecided, which lets an
+// earlier verdict stand, also in an agent that has it from another watcher.
+func (in *Input) judgeReplies(part observations) State {
+	isDoubted := func(o *Observation) bool { return !o.DoubtedSince.IsZero() && !in.LastHeartbeat.After(o.DoubtedSince) }
+	replying := part.filter((*Observation).replies)
+	if !replying.has(isDoubted) {
+		return Up
+	}
+
+	var staleUntil time.Time
+	if in.TakesTurns { // some ports have had their last turn before the outage
+		staleUntil = part.latest(func(o *Observation) time.Time { return o.SilentSince })
+	}
+	if replying.has(func(o *Observation) bool { return !isDoubted(o) && o.RepliedAt.After(staleUntil) }) {
+		return Up
+	}
+	return Undecided
+}
