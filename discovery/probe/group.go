@@ -78,6 +78,7 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 		if len(old) > 0 && compareWanted(old[0].wanted(), t) == 0 {
 			g.probes[i] = old[0]
 			old = old[1:]
+			g.probes[i].turn.SetListers(string(t.origin.Listers))
 		} else {
 			g.probes[i] = &targetProbe{group: g, state: uncheckedState, observed: pathhealth.Observation{Addr: t.Addr.Unmap()}}
 			added = append(added, g.probes[i])

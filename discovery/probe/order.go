@@ -72,7 +72,9 @@ func (p *targetProbe) place() schedule.Place {
 		isClusterWide bool
 	}
 	o := &p.observed
-	return schedule.Place{Lane: lane{o.Path(), o.Role, isClusterWide(o.Origin)}, Address: o.Addr, Owner: o.Owner}
+	return schedule.Place{
+		Lane: lane{o.Path(), o.Role, isClusterWide(o.Origin)}, Address: o.Addr, Owner: o.Owner, Listers: string(o.Listers),
+	}
 }
 
 // staggeredTime returns a random time in the i-th of n parts of a window, counted from 0. For example, the first

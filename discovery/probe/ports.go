@@ -51,7 +51,7 @@ func newGatewayPorts(cluster *discovery.Cluster, localCluster string) gatewayPor
 	}
 }
 
-// add puts a target for each address of the gateway into one of the two sets. It reports whether that adds any check.
+// add puts a target for each address of the gateway into one of the two sets. It reports whether any check gets its origin.
 func (p *gatewayPorts) add(to *portSet, use portUse) bool {
 	g := use.gateway
 	key := portKey{host: g.Hostname, check: discovery.CheckNone, isTunnel: g.Kind == discovery.GatewayTunnel}
@@ -61,16 +61,16 @@ func (p *gatewayPorts) add(to *portSet, use portUse) bool {
 	}
 	isChecked := key.check != discovery.CheckNone
 
-	before := len(to.targets)
+	isOriginUsed := false
 	if g.Hostname != "" {
-		p.addTarget(to, key, use) // a host name must be looked up even if it is not checked
+		isOriginUsed = p.addTarget(to, key, use) // a host name must be looked up even if it is not checked
 	} else if isChecked {
 		for _, addr := range g.Addresses {
 			key.addr = addr
-			p.addTarget(to, key, use)
+			isOriginUsed = p.addTarget(to, key, use) || isOriginUsed
 		}
 	}
-	return isChecked && len(to.targets) > before
+	return isChecked && isOriginUsed
 }
 
 // isCheckedFromHere reports whether this prober checks a gateway. Local gateways are left to the remote clusters, except
@@ -85,24 +85,55 @@ func (p *gatewayPorts) isCheckedFromHere(g *discovery.Gateway) bool {
 	return true
 }
 
-// addTarget adds one target, unless it exists or the set is full.
-func (p *gatewayPorts) addTarget(to *portSet, key portKey, use portUse) {
+// addTarget adds one target, unless it exists or the set is full. It reports whether the target gets the origin of the use.
+func (p *gatewayPorts) addTarget(to *portSet, key portKey, use portUse) bool {
 	if p.clusterWide.targets[key] != nil {
-		return
+		return false
 	}
 	if known := to.targets[key]; known != nil {
 		known.Second = known.Second && use.isSecondary // a port is secondary only if it is so for all of its services
-		return
+		known.origin = sharedOrigin(known.origin, use.origin)
+		return known.origin == use.origin
 	}
 	if len(to.targets) == maxProbesPerGroup {
 		to.omitted++
-		return
+		return false
 	}
 
 	to.targets[key] = &wantedTarget{origin: use.origin, Target: &Target{
 		Cluster: p.cluster.Name, Host: key.host, Addr: key.addr, Port: key.port, Check: key.check,
 		Tunnel: key.isTunnel, Second: use.isSecondary,
 	}}
+	return true
+}
+
+// sharedOrigin returns the origin of a port that a second service uses too. A tenant that lists another's port must not
+// become its only owner.
+func sharedOrigin(first, second *pathhealth.Origin) *pathhealth.Origin {
+	switch {
+	case first.Listers == "" || first.Listers == second.Listers:
+		return first
+	case second.Listers == "":
+		return second
+	}
+
+	shared := *first
+	shared.Listers = joinListers(first.Listers, second.Listers)
+	return &shared
+}
+
+// maxListers bounds the work for an address that many namespaces list. Beyond it, the address counts as assigned.
+const maxListers = 16
+
+// joinListers returns for whom two ports speak together. As for each of them, none means all.
+func joinListers(a, b pathhealth.Listers) pathhealth.Listers {
+	if a == "" || b == "" {
+		return ""
+	}
+	if both := a.With(b); len(both.Names()) <= maxListers {
+		return both
+	}
+	return ""
 }
 
 // list returns one port of every address, then a second one, and so on: A:80, B:80, A:443, B:443. So every address
@@ -115,12 +146,16 @@ func (s *portSet) list(maxExtraPorts int) targetList {
 		return cmp.Or(compareBools(x.Second, y.Second), x.compare(y.Target))
 	})
 
+	type address struct {
+		pathhealth.Address
+		host string
+	}
 	var byPosition [][]wantedTarget // byPosition[i] has the i-th port of each address
-	portCounts := map[portKey]int{}
+	portCounts := map[address]int{}
 	for _, t := range sorted {
-		address := portKey{addr: t.Addr, host: t.Host}
-		position := portCounts[address]
-		portCounts[address]++
+		at := address{pathhealth.Address{Addr: t.Addr, Listers: t.origin.Listers}, t.Host}
+		position := portCounts[at]
+		portCounts[at]++
 		if position == len(byPosition) {
 			byPosition = append(byPosition, nil)
 		}

@@ -18,7 +18,7 @@ const (
 	maxProbesPerGroup = 1 << 15
 	// checksPerAddress limits the checks of a gateway's address in each interval. Every watcher of the clusterset runs
 	// them, so a hostile record can direct at most 1,600 connections a second at a third party, with 500 clusters of two
-	// watchers and a 5 s interval.
+	// watchers and a 5 s interval. Ports that annotations list have this limit apart from the others, which doubles that.
 	checksPerAddress = 8
 )
 

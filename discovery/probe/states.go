@@ -47,7 +47,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 
 	s := &groupSnapshot{results: make([]resultRef, len(gateways))}
 	for i, probe := range gateways {
-		probe.applyJudgement(&judgement)
+		probe.isCondemned = judgement.Condemns(&probe.observed)
 		if probe.isCondemned && s.condemned == nil {
 			// Reuse the state of the last snapshot, so that Since stays the same.
 			s.condemned = cmp.Or(g.published.condemned, &State{Status: Down, Since: now, Silent: true, Error: condemnedError})
@@ -91,22 +91,6 @@ func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 	return judgement
 }
 
-// applyJudgement updates a gateway with what has been concluded about its address and its path.
-func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
-	lostSince, isLost := j.LostAddresses[p.observed.Addr]
-
-	// When a node comes back, so do the ports that failed with it. At a crowded address, which has more ports than
-	// checks in a period, their own next checks may be many minutes away.
-	hasAddressReturned := p.failedWithAddress && !isLost
-	if hasAddressReturned && p.observed.IsSilent && p.turn.IsCrowded() {
-		p.forgetFailure()
-	}
-
-	// A port that was silent before its address was lost has a fault of its own, which outlasts that of the address.
-	p.failedWithAddress = isLost && p.silences > 0 && p.observed.SilentSince.After(lostSince)
-	p.isCondemned = j.Condemns(&p.observed)
-}
-
 // stateOf returns the state to publish for a probe: its own, unless it is only inferred to be down.
 func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
 	if probe.isCondemned && probe.state.Status != Down {
@@ -148,6 +132,7 @@ func (a addressSummary) state() discovery.GatewayState {
 func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	s.states = map[discovery.GatewayAddress]discovery.GatewayState{}
 	s.verdict.Failures = map[pathhealth.Port]bool{}
+	s.verdict.DownOnlyFor = map[netip.Addr]pathhealth.Listers{}
 	addState := func(at discovery.GatewayAddress, state discovery.GatewayState) {
 		switch {
 		case !state.Known: // there is nothing to tell
@@ -158,6 +143,7 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 		}
 	}
 
+	listers := findListersOfSilentPorts(gateways) // with the duplicates, which may be other namespaces'
 	gateways = s.dropDuplicates(gateways)
 	slices.SortStableFunc(gateways, byCheckOrder) // so that the limit always drops the same gateways
 
@@ -168,6 +154,11 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 			a.isAdded = true
 			addresses[probe.observed.Addr] = a
 			addState(discovery.WholeAddress(probe.observed.Addr), a.state())
+		}
+	}
+	for addr, only := range listers {
+		if only != "" && addresses[addr].state() == gatewayDown {
+			s.verdict.DownOnlyFor[addr] = only
 		}
 	}
 
@@ -194,7 +185,7 @@ func (s *groupSnapshot) summarizeAddresses(gateways []*targetProbe) map[netip.Ad
 		switch state := s.stateOf(probe); {
 		case state.Status == Up && (!a.nearest.Up || state.RTT < a.nearest.RTT):
 			a.nearest = discovery.GatewayState{Known: true, Up: true, RTT: state.RTT}
-		case state.Status == Down && (state.Silent || probe.isCondemned): // condemned: its address or path is silent
+		case probe.isDownSilently():
 			a.hasSilent = true
 		case state.Status == Down:
 			a.hasRefusal = true
@@ -202,6 +193,30 @@ func (s *groupSnapshot) summarizeAddresses(gateways []*targetProbe) map[netip.Ad
 		addresses[probe.observed.Addr] = a
 	}
 	return addresses
+}
+
+// isDownSilently reports whether a gateway is down without any reply, or is condemned because its address or path is.
+func (p *targetProbe) isDownSilently() bool {
+	hasFallenSilent := p.state.Status == Down && p.state.Silent
+	return hasFallenSilent || p.isCondemned
+}
+
+// findListersOfSilentPorts returns for whom the silent ports of each address speak. It is empty if they speak for all.
+func findListersOfSilentPorts(gateways []*targetProbe) map[netip.Addr]pathhealth.Listers {
+	all := map[netip.Addr]pathhealth.Listers{}
+	for _, probe := range gateways {
+		if !probe.isDownSilently() {
+			continue
+		}
+
+		o := &probe.observed
+		if others, isKnown := all[o.Addr]; isKnown {
+			all[o.Addr] = joinListers(others, o.Listers)
+		} else {
+			all[o.Addr] = o.Listers
+		}
+	}
+	return all
 }
 
 // dropDuplicates leaves one target for each port, because several host names may resolve to one address.
@@ -212,17 +227,27 @@ func (s *groupSnapshot) dropDuplicates(gateways []*targetProbe) []*targetProbe {
 
 	best := make(map[discovery.GatewayAddress]*targetProbe, len(gateways))
 	for _, probe := range gateways {
-		if at := probe.target.port(); best[at] == nil || supersedes(s.stateOf(probe), s.stateOf(best[at]), at.Check) {
+		if at := probe.target.port(); best[at] == nil || s.supersedes(probe, best[at]) {
 			best[at] = probe
 		}
 	}
 	return slices.DeleteFunc(gateways, func(probe *targetProbe) bool { return best[probe.target.port()] != probe })
 }
 
-// supersedes reports whether state a of a port counts instead of b, which is from another host name. TCP checks are the
-// same for all names, so the later change wins. Other checks send the name, so one that passes is enough.
-func supersedes(a, b *State, check discovery.Check) bool {
-	if check == discovery.CheckTCP {
+// supersedes reports whether the state of probe x counts for its port instead of that of y, which has another host name.
+func (s *groupSnapshot) supersedes(x, y *targetProbe) bool {
+	// A tenant can list a name for another's address. Neither its old results nor what is inferred for it may count there.
+	xListers, yListers := x.observed.Listers, y.observed.Listers
+	switch {
+	case (xListers == "") != (yListers == ""):
+		return xListers == ""
+	case xListers != yListers && x.isCondemned != y.isCondemned:
+		return y.isCondemned
+	}
+
+	// TCP checks are the same for all names, so the later change wins. Other checks send the name, so one that passes is enough.
+	a, b := s.stateOf(x), s.stateOf(y)
+	if x.target.port().Check == discovery.CheckTCP {
 		return a.Since.After(b.Since)
 	}
 	isHealthier := a.Status == Up && b.Status != Up

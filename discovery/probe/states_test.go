@@ -2,6 +2,7 @@ package probe
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -32,6 +33,7 @@ type checkedPort struct {
 	isTunnel bool
 	role     pathhealth.Role
 	owner    string
+	listers  pathhealth.Listers
 	results  []result // one for each period, from the first
 }
 
@@ -59,7 +61,8 @@ func (c checkedCluster) record(t *testing.T) *Prober {
 	for i, port := range c.ports {
 		at := netip.MustParseAddrPort(port.at)
 		target := &Target{Addr: at.Addr(), Port: at.Port(), Host: port.host, Check: port.check, Tunnel: port.isTunnel}
-		targets = append(targets, wantedTarget{target, &pathhealth.Origin{Role: port.role, Owner: cmp.Or(port.owner, "shop"), Service: i}})
+		origin := &pathhealth.Origin{Role: port.role, Owner: cmp.Or(port.owner, "shop"), Service: i, Listers: port.listers}
+		targets = append(targets, wantedTarget{target, origin})
 		periods = max(periods, len(port.results))
 		if port.host != "" {
 			g.hosts[port.host] = &host{addrs: newAddrCache()}
@@ -238,6 +241,28 @@ func TestStatesForAgents(t *testing.T) {
 			want: states{onePort("10.0.0.1:80", http): down},
 		},
 
+		{
+			name: "a name that a tenant has listed never counts for another's gateway",
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", results: passes},
+				{at: "10.0.0.1:80", host: "a.example", listers: "tenant", results: refuses},
+				{at: "10.0.0.2:80", host: "b.example", listers: "tenant", results: slices.Concat(refuses, keepsPassing)},
+				{at: "10.0.0.2:80", host: "c.example", results: refuses},
+			},
+			want: states{wholeAddress("10.0.0.1"): up, onePort("10.0.0.2:80", tcp): down},
+		},
+		{
+			name:  "nor does what is inferred for it count for another namespace that has listed the port",
+			rates: schedule.Rates{Total: 100, Group: 100, Address: 1},
+			ports: []checkedPort{
+				{at: "10.0.0.1:80", listers: "shop", results: passes},
+				{at: "10.0.0.1:80", host: "a.example", listers: "tenant"},
+				{at: "10.0.0.1:81", listers: "tenant", results: neverReplies},
+			},
+			want:         states{wholeAddress("10.0.0.1"): up},
+			wantFailures: []discovery.GatewayAddress{onePort("10.0.0.1:81", tcp)},
+		},
+
 		// A cluster has at most one state for each check of its quota.
 		{
 			name:  "addresses get their states in the order of checks, and beyond the limit only failures are listed",
@@ -275,6 +300,59 @@ func TestStatesForAgents(t *testing.T) {
 				}
 				require.ElementsMatch(t, tc.wantFailures, gotFailures)
 			})
+		})
+	}
+}
+
+func TestAddressIsDownOnlyForItsListers(t *testing.T) {
+	silent := func(port int, listers pathhealth.Listers) checkedPort {
+		return checkedPort{at: fmt.Sprint("10.0.0.1:", port), listers: listers, results: neverReplies}
+	}
+	var sixteen []checkedPort
+	for i := range 16 {
+		sixteen = append(sixteen, silent(100+i, pathhealth.Listers(rune('a'+i))))
+	}
+
+	tests := []struct {
+		name  string
+		ports []checkedPort
+		want  pathhealth.Listers // none if it is down for all, or for none
+	}{
+		{name: "a listed port speaks for its namespace", ports: []checkedPort{silent(1, "shop"), {at: "10.0.0.1:80"}}, want: "shop"},
+		{name: "several speak for theirs", ports: []checkedPort{silent(1, "shop"), silent(2, "bank")}, want: "bank,shop"},
+		{name: "an assigned port speaks for all", ports: []checkedPort{silent(1, "shop"), silent(2, ""), silent(3, "shop")}},
+		{name: "an address that is up needs no listers", ports: []checkedPort{silent(1, "shop"), {at: "10.0.0.1:80", results: passes}}},
+		{name: "sixteen namespaces speak for theirs", ports: sixteen, want: "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p"},
+		{name: "more speak for all", ports: append(sixteen[:16:16], silent(1, "shop"))},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				verdict, _ := publishEast(checkedCluster{ports: tc.ports}.record(t)).Verdict("east")
+				got, isListed := verdict.DownOnlyFor[netip.MustParseAddr("10.0.0.1")]
+				require.Equal(t, tc.want, got)
+				require.Equal(t, tc.want != "", isListed)
+			})
+		})
+	}
+}
+
+func TestOriginOfSharedPort(t *testing.T) {
+	origin := func(owner string, listers pathhealth.Listers) *pathhealth.Origin {
+		return &pathhealth.Origin{Owner: owner, Listers: listers}
+	}
+	tests := []struct {
+		name                string
+		first, second, want *pathhealth.Origin
+	}{
+		{"of two assigned uses, the first counts", origin("shop", ""), origin("bank", ""), origin("shop", "")},
+		{"a tenant does not take an assigned port", origin("shop", ""), origin("tenant", "tenant"), origin("shop", "")},
+		{"nor does it by coming first", origin("tenant", "tenant"), origin("shop", ""), origin("shop", "")},
+		{"a listed port has all its listers", origin("tenant", "tenant"), origin("shop", "shop"), origin("tenant", "shop,tenant")},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			require.Equal(t, tc.want, sharedOrigin(tc.first, tc.second))
 		})
 	}
 }

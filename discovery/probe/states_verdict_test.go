@@ -1,7 +1,6 @@
 package probe
 
 import (
-	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -158,88 +157,4 @@ func TestReportOfLostPath(t *testing.T) {
 		require.Equal(t, got, second.Cluster("east"), "the time of the inference stays")
 		require.Same(t, verdict, second.States().Verdicts["east"], "readers compare pointers to find a change")
 	})
-}
-
-// Each row has one port of a node. The node is judged twice: during its outage, and afterwards.
-func TestPortsReturnWithTheirAddress(t *testing.T) {
-	tests := []struct {
-		name                       string
-		before, during, afterwards []result
-		isNeverLost, isStillLost   bool
-		isCheckedEachPeriod        bool
-		want                       Status
-	}{
-		{
-			name:   "a port that fell silent with its address is unchecked again when that returns",
-			before: passes, during: neverReplies,
-			want: Unknown,
-		},
-		{
-			name:   "a port stays down while its address is lost",
-			before: passes, during: neverReplies, isStillLost: true,
-			want: Down,
-		},
-		{
-			name:   "a port that is checked in each period awaits its own result",
-			before: passes, during: neverReplies, isCheckedEachPeriod: true,
-			want: Down,
-		},
-		{
-			name:   "a port that was silent before its address stays down",
-			before: stops, during: neverReplies,
-			want: Down,
-		},
-		{
-			name:   "a port that falls silent alone stays down",
-			before: passes, during: neverReplies, isNeverLost: true,
-			want: Down,
-		},
-		{
-			name:   "a port that has refused since stays down",
-			before: passes, during: neverReplies, afterwards: []result{refused},
-			want: Down,
-		},
-		{
-			name:   "a port that replied during the outage, and fell silent only afterwards, stays down",
-			before: passes, during: []result{timedOut, passed}, afterwards: neverReplies,
-			want: Down,
-		},
-	}
-	for _, tc := range tests {
-		t.Run(tc.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				node := checkedCluster{ports: []checkedPort{{at: "10.0.0.1:30000", results: tc.before}, {at: "10.0.0.1:30001"}}}
-				if !tc.isCheckedEachPeriod {
-					node.rates = schedule.Rates{Total: 100, Group: 100, Address: 1}
-				}
-				port := node.record(t).groups["east"].probes[0]
-				lostSince := time.Now().Add(-time.Second)
-				judgement := func(isLost bool) *pathhealth.Judgement {
-					if !isLost {
-						return &pathhealth.Judgement{}
-					}
-					return &pathhealth.Judgement{LostAddresses: map[netip.Addr]time.Time{port.observed.Addr: lostSince}}
-				}
-
-				observeAll(port, tc.during...)
-				port.applyJudgement(judgement(!tc.isNeverLost))
-				observeAll(port, tc.afterwards...)
-				port.applyJudgement(judgement(tc.isStillLost))
-
-				require.Equal(t, tc.want, port.state.Status)
-			})
-		})
-	}
-}
-
-func TestForgottenFailureCountsFromZero(t *testing.T) {
-	p := newProbe(pathhealth.Gateway)
-	observeAll(p, stops...)
-
-	p.forgetFailure()
-	require.False(t, p.observed.IsSilent)
-
-	observeAll(p, timedOut, timedOut)
-	require.Equal(t, Unknown, p.state.Status)
-	require.False(t, p.observed.IsSilent)
 }

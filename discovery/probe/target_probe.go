@@ -36,9 +36,8 @@ type targetProbe struct {
 	silences  int  // consecutive checks without any reply
 	isPassing bool // the last check has passed
 
-	isInFirstPeriod   bool // it is among the first probes of its group, for which Decided waits
-	isCondemned       bool // the last snapshot infers that it is down, from the silence of its neighbours
-	failedWithAddress bool // it has been silent only since its whole address was
+	isInFirstPeriod bool // it is among the first probes of its group, for which Decided waits
+	isCondemned     bool // the last snapshot infers that it is down, from the silence of its neighbours
 }
 
 // uncheckedState is the state of all targets before their first check.
@@ -199,12 +198,4 @@ func (p *targetProbe) smoothRTT(measured time.Duration) time.Duration {
 		return p.rtt
 	}
 	return published
-}
-
-// forgetFailure makes the target unchecked again, so that agents use the state of its address for it.
-func (p *targetProbe) forgetFailure() {
-	p.state = uncheckedState
-	p.streak = 0
-	p.silences = 0
-	p.observed.IsSilent = false
 }

@@ -99,7 +99,7 @@ func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []di
 	var newOrigins []*pathhealth.Origin
 	for i := range gateways {
 		g := &gateways[i]
-		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s)}
+		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s), Listers: route.ListersOf(s, g)}
 		checks = g.PortChecks(checks, s)
 		for n, check := range checks {
 			if usesGatewaySet && check.Port == g.Port {

@@ -4330,6 +4330,8 @@ type ClusterVerdict struct {
 	Partial       bool                   `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`                         // addresses without a state are usable, unless they are among the failures
 	Failures      []*GatewayState        `protobuf:"bytes,6,rep,name=failures,proto3" json:"failures,omitempty"`                        // beyond the limits of ClusterGateways.states
 	FirstRound    bool                   `protobuf:"varint,7,opt,name=first_round,json=firstRound,proto3" json:"first_round,omitempty"` // the watcher has not checked all addresses yet
+	DownOnlyFor   []*ListedAddresses     `protobuf:"bytes,8,rep,name=down_only_for,json=downOnlyFor,proto3" json:"down_only_for,omitempty"`
+	Held          []string               `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"` // NAME.NAMESPACE of single writers whose failed export keeps its clients
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4413,6 +4415,73 @@ func (x *ClusterVerdict) GetFirstRound() bool {
 	return false
 }
 
+func (x *ClusterVerdict) GetDownOnlyFor() []*ListedAddresses {
+	if x != nil {
+		return x.DownOnlyFor
+	}
+	return nil
+}
+
+func (x *ClusterVerdict) GetHeld() []string {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+// ListedAddresses are down only for the namespaces that have listed them in an annotation.
+type ListedAddresses struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespaces    string                 `protobuf:"bytes,1,opt,name=namespaces,proto3" json:"namespaces,omitempty"` // sorted, and joined with commas
+	Addresses     [][]byte               `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`   // 4 or 16 bytes each
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedAddresses) Reset() {
+	*x = ListedAddresses{}
+	mi := &file_wire_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedAddresses) ProtoMessage() {}
+
+func (x *ListedAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedAddresses.ProtoReflect.Descriptor instead.
+func (*ListedAddresses) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *ListedAddresses) GetNamespaces() string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return ""
+}
+
+func (x *ListedAddresses) GetAddresses() [][]byte {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 type PathVerdict struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          uint32                 `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"` // discovery.GatewayKind, or 255 for external services
@@ -4425,7 +4494,7 @@ type PathVerdict struct {
 
 func (x *PathVerdict) Reset() {
 	*x = PathVerdict{}
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4437,7 +4506,7 @@ func (x *PathVerdict) String() string {
 func (*PathVerdict) ProtoMessage() {}
 
 func (x *PathVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4450,7 +4519,7 @@ func (x *PathVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathVerdict.ProtoReflect.Descriptor instead.
 func (*PathVerdict) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{57}
+	return file_wire_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PathVerdict) GetKind() uint32 {
@@ -4493,7 +4562,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4505,7 +4574,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4518,7 +4587,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{58}
+	return file_wire_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -4550,7 +4619,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4562,7 +4631,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4575,7 +4644,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{59}
+	return file_wire_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -4641,7 +4710,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4722,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4735,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{60}
+	return file_wire_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -4801,7 +4870,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4882,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4895,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{61}
+	return file_wire_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Access) GetRecords() []string {
@@ -4868,7 +4937,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +4949,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +4962,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{62}
+	return file_wire_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Import) GetAllow() []string {
@@ -4947,7 +5016,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5028,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5041,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{63}
+	return file_wire_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -4995,7 +5064,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5076,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5089,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{64}
+	return file_wire_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -5069,7 +5138,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5081,7 +5150,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5094,7 +5163,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{65}
+	return file_wire_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -5114,7 +5183,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5126,7 +5195,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5139,7 +5208,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{66}
+	return file_wire_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Forget) GetCluster() string {
@@ -5165,7 +5234,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[67]
+	mi := &file_wire_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5246,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[67]
+	mi := &file_wire_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5259,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{67}
+	return file_wire_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -5574,7 +5643,7 @@ const file_wire_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x125\n" +
 	"\x06states\x18\x02 \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\x06states\x122\n" +
 	"\x05hosts\x18\x03 \x03(\v2\x1c.isthmus.wire.v1.GatewayHostR\x05hosts\x129\n" +
-	"\averdict\x18\x04 \x01(\v2\x1f.isthmus.wire.v1.ClusterVerdictR\averdict\"\x8a\x02\n" +
+	"\averdict\x18\x04 \x01(\v2\x1f.isthmus.wire.v1.ClusterVerdictR\averdict\"\xe4\x02\n" +
 	"\x0eClusterVerdict\x122\n" +
 	"\x05paths\x18\x01 \x03(\v2\x1c.isthmus.wire.v1.PathVerdictR\x05paths\x12\x1c\n" +
 	"\tendpoints\x18\x02 \x01(\rR\tendpoints\x12\x16\n" +
@@ -5583,7 +5652,14 @@ const file_wire_proto_rawDesc = "" +
 	"\apartial\x18\x05 \x01(\bR\apartial\x129\n" +
 	"\bfailures\x18\x06 \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\bfailures\x12\x1f\n" +
 	"\vfirst_round\x18\a \x01(\bR\n" +
-	"firstRound\"a\n" +
+	"firstRound\x12D\n" +
+	"\rdown_only_for\x18\b \x03(\v2 .isthmus.wire.v1.ListedAddressesR\vdownOnlyFor\x12\x12\n" +
+	"\x04held\x18\t \x03(\tR\x04held\"O\n" +
+	"\x0fListedAddresses\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x01(\tR\n" +
+	"namespaces\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\fR\taddresses\"a\n" +
 	"\vPathVerdict\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04ipv6\x18\x02 \x01(\bR\x04ipv6\x12\x14\n" +
@@ -5686,7 +5762,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -5745,21 +5821,22 @@ var file_wire_proto_goTypes = []any{
 	(*ServiceMembers)(nil),   // 54: isthmus.wire.v1.ServiceMembers
 	(*ClusterGateways)(nil),  // 55: isthmus.wire.v1.ClusterGateways
 	(*ClusterVerdict)(nil),   // 56: isthmus.wire.v1.ClusterVerdict
-	(*PathVerdict)(nil),      // 57: isthmus.wire.v1.PathVerdict
-	(*GatewayHost)(nil),      // 58: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 59: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 60: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 61: isthmus.wire.v1.Access
-	(*Import)(nil),           // 62: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 63: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 64: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 65: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 66: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 67: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 68: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 69: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 70: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 71: isthmus.wire.v1.Import.NetworksEntry
+	(*ListedAddresses)(nil),  // 57: isthmus.wire.v1.ListedAddresses
+	(*PathVerdict)(nil),      // 58: isthmus.wire.v1.PathVerdict
+	(*GatewayHost)(nil),      // 59: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 60: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 61: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 62: isthmus.wire.v1.Access
+	(*Import)(nil),           // 63: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 64: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 65: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 66: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 67: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 68: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 69: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 70: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 71: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 72: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -5782,8 +5859,8 @@ var file_wire_proto_depIdxs = []int32{
 	11, // 17: isthmus.wire.v1.Sightings.clusters:type_name -> isthmus.wire.v1.ClusterSightings
 	12, // 18: isthmus.wire.v1.ClusterSightings.sightings:type_name -> isthmus.wire.v1.Sighting
 	15, // 19: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	68, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	69, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	69, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	70, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	21, // 22: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	23, // 23: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 24: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
@@ -5804,10 +5881,10 @@ var file_wire_proto_depIdxs = []int32{
 	22, // 39: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
 	21, // 40: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
 	0,  // 41: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	60, // 42: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	61, // 42: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
 	22, // 43: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	65, // 44: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	66, // 45: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	66, // 44: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	67, // 45: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
 	49, // 46: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
 	32, // 47: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
 	50, // 48: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
@@ -5818,42 +5895,43 @@ var file_wire_proto_depIdxs = []int32{
 	52, // 53: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
 	54, // 54: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
 	19, // 55: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	59, // 56: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	58, // 57: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	60, // 56: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	59, // 57: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
 	56, // 58: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
-	57, // 59: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
-	59, // 60: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
-	3,  // 61: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	62, // 62: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	61, // 63: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	64, // 64: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	70, // 65: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	71, // 66: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	60, // 67: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	49, // 68: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	50, // 69: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	53, // 70: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	63, // 71: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	63, // 72: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	43, // 73: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	45, // 74: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	46, // 75: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	41, // 76: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	39, // 77: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	36, // 78: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	34, // 79: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
-	44, // 80: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	21, // 81: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	47, // 82: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	42, // 83: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	39, // 84: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	37, // 85: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	35, // 86: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
-	80, // [80:87] is the sub-list for method output_type
-	73, // [73:80] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	58, // 59: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
+	60, // 60: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
+	57, // 61: isthmus.wire.v1.ClusterVerdict.down_only_for:type_name -> isthmus.wire.v1.ListedAddresses
+	3,  // 62: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	63, // 63: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	62, // 64: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	65, // 65: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	71, // 66: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	72, // 67: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	61, // 68: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	49, // 69: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	50, // 70: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	53, // 71: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	64, // 72: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	64, // 73: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	43, // 74: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	45, // 75: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	46, // 76: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	41, // 77: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	39, // 78: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	36, // 79: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	34, // 80: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
+	44, // 81: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	21, // 82: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	47, // 83: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	42, // 84: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	39, // 85: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	37, // 86: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	35, // 87: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
+	81, // [81:88] is the sub-list for method output_type
+	74, // [74:81] is the sub-list for method input_type
+	74, // [74:74] is the sub-list for extension type_name
+	74, // [74:74] is the sub-list for extension extendee
+	0,  // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -5898,7 +5976,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   72,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -19,6 +19,7 @@ var (
 	shopWeb      = Origin{Role: Gateway, Owner: "shop", Service: 1}
 	shopCart     = Origin{Role: Gateway, Owner: "shop", Service: 2}
 	shopSearch   = Origin{Role: Gateway, Owner: "shop", Service: 3}
+	shopListed   = Origin{Role: Gateway, Owner: "shop", Service: 8, Listers: "shop"}
 	bankAPI      = Origin{Role: Gateway, Owner: "bank", Service: 4}
 	externalDB   = Origin{Role: Gateway, Kind: External, Owner: "shop", Service: 5}
 	externalMail = Origin{Role: Gateway, Kind: External, Owner: "shop", Service: 6}

@@ -1,7 +1,6 @@
 package pathhealth
 
 import (
-	"net/netip"
 	"slices"
 	"time"
 )
@@ -21,8 +20,8 @@ type Input struct {
 // Judgement is the result of Judge.
 type Judgement struct {
 	ClusterVerdict
-	// LostAddresses have the time from which the silence of their ports is that of the whole address.
-	LostAddresses map[netip.Addr]time.Time
+	// LostAddresses are those whose silent ports speak for the ones that await their turn.
+	LostAddresses map[Address]bool
 	// Witnessed says for whom each path would be down if all its gateways stopped replying.
 	Witnessed map[Path]Scope
 	// StoppedNamespaces are those whose sampled endpoints have stopped while none accepts connections, sorted.
@@ -31,8 +30,7 @@ type Judgement struct {
 
 // Condemns reports whether a gateway is down with its address or its path, whatever its own last result is.
 func (j *Judgement) Condemns(o *Observation) bool {
-	_, isLost := j.LostAddresses[o.Addr]
-	return isLost || j.Paths[o.Path()].Lost.Covers(o.Owner)
+	return j.LostAddresses[o.Address()] || o.isIn(j.Paths[o.Path()].Lost)
 }
 
 // Judge turns the evidence about a cluster into the health of its paths.
@@ -103,28 +101,28 @@ func (in *Input) judgePath(path Path, gateways observations) PathVerdict {
 }
 
 // findLostAddresses finds the dead ones among addresses whose ports take turns, such as nodes.
-func (in *Input) findLostAddresses() map[netip.Addr]time.Time {
+func (in *Input) findLostAddresses() map[Address]bool {
 	if !in.TakesTurns {
 		return nil
 	}
 
-	suspects := map[netip.Addr]observations{}
+	suspects := map[Address]observations{}
 	for _, o := range in.Observations {
 		if o.Role == Gateway && o.IsSilent {
-			suspects[o.Addr] = nil
+			suspects[o.Address()] = nil
 		}
 	}
 	for _, o := range in.Observations {
-		if ports, isSuspect := suspects[o.Addr]; isSuspect && o.Role == Gateway {
-			suspects[o.Addr] = append(ports, o)
+		if ports, isSuspect := suspects[o.Address()]; isSuspect && o.Role == Gateway {
+			suspects[o.Address()] = append(ports, o)
 		}
 	}
 
-	lost := map[netip.Addr]time.Time{}
-	for addr, ports := range suspects {
+	lost := map[Address]bool{}
+	for address, ports := range suspects {
 		scope := in.findWitnesses(ports).scope()
 		if !ports.has(func(o *Observation) bool { return o.replies() && !scope.Covers(o.Owner) }) {
-			lost[addr] = ports.latest(func(o *Observation) time.Time { return o.RepliedAt }).Add(-in.Period)
+			lost[address] = true
 		}
 	}
 	return lost

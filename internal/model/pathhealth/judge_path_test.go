@@ -3,7 +3,6 @@ package pathhealth
 import (
 	"net/netip"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -230,17 +229,17 @@ func TestJudgeLostAddresses(t *testing.T) {
 		name       string
 		takesTurns bool
 		ports      []Observation
-		want       map[netip.Addr]time.Time
+		want       map[Address]bool
 	}{
 		{
-			name:       "an address is lost if none of its ports replies, from a period before its last reply",
+			name:       "an address is lost if none of its ports replies",
 			takesTurns: true,
 			ports: []Observation{
 				portAt(node, shopWeb, stopped),
 				portAt(node, bankAPI, unchecked),
 				portAt(otherNode, shopWeb, replies),
 			},
-			want: map[netip.Addr]time.Time{node: stopped.RepliedAt.Add(-period)},
+			want: map[Address]bool{{Addr: node}: true},
 		},
 		{
 			name:       "no address is lost if each port is checked in each period",
@@ -264,7 +263,7 @@ func TestJudgeLostAddresses(t *testing.T) {
 			name:       "several namespaces speak for a port that awaits its turn",
 			takesTurns: true,
 			ports:      []Observation{portAt(node, shopWeb, stopped), portAt(node, bankAPI, stopped), portAt(node, shopCart, awaitsTurn)},
-			want:       map[netip.Addr]time.Time{node: awaitsTurn.RepliedAt.Add(-period)},
+			want:       map[Address]bool{{Addr: node}: true},
 		},
 		{
 			name:       "one namespace speaks for its own port that awaits its turn",
@@ -274,13 +273,19 @@ func TestJudgeLostAddresses(t *testing.T) {
 				portAt(node, shopCart, stopped),
 				portAt(node, shopSearch, awaitsTurn),
 			},
-			want: map[netip.Addr]time.Time{node: awaitsTurn.RepliedAt.Add(-period)},
+			want: map[Address]bool{{Addr: node}: true},
 		},
 		{
 			name:       "one namespace does not speak for another's port that awaits its turn",
 			takesTurns: true,
 			ports:      []Observation{portAt(node, shopWeb, stopped), portAt(node, shopCart, stopped), portAt(node, bankAPI, awaitsTurn)},
 			want:       nil,
+		},
+		{
+			name:       "listed ports lose an address only for their listers",
+			takesTurns: true,
+			ports:      []Observation{portAt(node, shopListed, stopped), portAt(node, bankAPI, unchecked)},
+			want:       map[Address]bool{{Addr: node, Listers: "shop"}: true},
 		},
 		{
 			name:       "a silent sample does not make an address lost",
@@ -292,7 +297,7 @@ func TestJudgeLostAddresses(t *testing.T) {
 			name:       "a sample that replies does not keep an address",
 			takesTurns: true,
 			ports:      []Observation{portAt(node, gossip, replies), portAt(node, shopWeb, stopped)},
-			want:       map[netip.Addr]time.Time{node: stopped.RepliedAt.Add(-period)},
+			want:       map[Address]bool{{Addr: node}: true},
 		},
 	}
 	for _, tt := range tests {
@@ -310,7 +315,7 @@ func TestJudgeLostAddresses(t *testing.T) {
 func TestCondemns(t *testing.T) {
 	j := Judgement{
 		ClusterVerdict: ClusterVerdict{Paths: map[Path]PathVerdict{ipv4Path: {State: Down, Lost: Scope{Owner: "shop"}}}},
-		LostAddresses:  map[netip.Addr]time.Time{otherNode: now},
+		LostAddresses:  map[Address]bool{{Addr: otherNode}: true},
 	}
 	tests := []struct {
 		name    string
@@ -330,6 +335,16 @@ func TestCondemns(t *testing.T) {
 		{
 			name:    "a path that is down for one namespace spares the others",
 			gateway: portAt(node, bankAPI, awaitsTurn),
+			want:    false,
+		},
+		{
+			name:    "a listed gateway is down with the path of its namespace",
+			gateway: portAt(node, shopListed, awaitsTurn),
+			want:    true,
+		},
+		{
+			name:    "it is not if another namespace has listed it too",
+			gateway: portAt(node, Origin{Owner: "shop", Listers: "bank,shop"}, awaitsTurn),
 			want:    false,
 		},
 		{

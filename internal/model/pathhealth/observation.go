@@ -3,6 +3,7 @@ package pathhealth
 import (
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -26,6 +27,36 @@ type Origin struct {
 	Service int
 	// Namespace is that of a sampled endpoint.
 	Namespace string
+	// Listers is empty if Kubernetes or the administrator has assigned the address.
+	Listers Listers
+}
+
+// Listers are the namespaces that have listed a port in the annotation isthmus.dev/gateway. A tenant can list any address,
+// so the results of such a port speak only for these namespaces. Their names are sorted, and joined with commas.
+type Listers string
+
+// Names returns the namespaces.
+func (l Listers) Names() []string {
+	return strings.FieldsFunc(string(l), func(r rune) bool { return r == ',' })
+}
+
+// With returns the namespaces of both.
+func (l Listers) With(other Listers) Listers {
+	if l == other {
+		return l
+	}
+	names := append(l.Names(), other.Names()...)
+	slices.Sort(names)
+	return Listers(strings.Join(slices.Compact(names), ","))
+}
+
+// Has reports whether a namespace is among them.
+func (l Listers) Has(namespace string) bool { return slices.Contains(l.Names(), namespace) }
+
+// Address has the ports of an IP address that speak for each other.
+type Address struct {
+	Addr    netip.Addr
+	Listers Listers
 }
 
 // Observation is what the checks of one port have seen. Its times are those at which the checks began.
@@ -53,6 +84,15 @@ type Observation struct {
 
 // Path returns the path of a gateway.
 func (o *Observation) Path() Path { return PathOf(o.Kind, o.Addr) }
+
+// Address returns the address of a gateway.
+func (o *Observation) Address() Address { return Address{o.Addr, o.Listers} }
+
+// isIn reports whether a scope includes all services that use the port.
+func (o *Observation) isIn(scope Scope) bool {
+	hasSeveralListers := o.Listers != "" && o.Listers != Listers(o.Owner)
+	return scope.All || scope.Covers(o.Owner) && !hasSeveralListers
+}
 
 func (o *Observation) hasReplied() bool { return !o.RepliedAt.IsZero() }
 

@@ -84,6 +84,15 @@ type ClusterVerdict struct {
 	// which an earlier watcher has found.
 	IsFirstRound bool
 	Inherited    map[Port]bool
+
+	// DownOnlyFor has the addresses that are down only by the checks of listed ports, with those who have listed them.
+	DownOnlyFor map[netip.Addr]Listers
+}
+
+// Spares reports whether an address that is down is so only for other namespaces than an owner.
+func (v *ClusterVerdict) Spares(owner string, addr netip.Addr) bool {
+	listers, isListed := v.DownOnlyFor[addr]
+	return isListed && !listers.Has(owner)
 }
 
 // HasFailed reports whether a port without a state is down. v may be nil.
@@ -120,6 +129,11 @@ func (v *ClusterVerdict) Inherit(earlier *ClusterVerdict) {
 	v.Cluster = v.Cluster.after(earlier.Cluster)
 	if v.IsFirstRound {
 		v.Inherited = earlier.Inherited
+		if len(earlier.DownOnlyFor) > 0 { // the inherited failures stay those of their listers
+			all := maps.Clone(earlier.DownOnlyFor)
+			maps.Copy(all, v.DownOnlyFor)
+			v.DownOnlyFor = all
+		}
 	}
 }
 
@@ -137,5 +151,6 @@ func (v *ClusterVerdict) Equal(o *ClusterVerdict) bool {
 	}
 	return v.Endpoints == o.Endpoints && v.Gossip == o.Gossip && v.Cluster == o.Cluster &&
 		v.IsPartial == o.IsPartial && v.IsFirstRound == o.IsFirstRound &&
-		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited)
+		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited) &&
+		maps.Equal(v.DownOnlyFor, o.DownOnlyFor)
 }

@@ -157,3 +157,28 @@ func TestEqual(t *testing.T) {
 		}
 	}
 }
+
+func TestSpares(t *testing.T) {
+	listers := Listers("shop").With("bank").With("shop").With("bank,shop")
+	require.Equal(t, Listers("bank,shop"), listers)
+
+	v := &ClusterVerdict{DownOnlyFor: map[netip.Addr]Listers{node: listers}}
+	require.False(t, v.Spares("shop", node))
+	require.True(t, v.Spares("sho", node))
+	require.True(t, v.Spares(Operator, node))
+	require.False(t, v.Spares("voice", otherNode), "an assigned address is down for all")
+	require.False(t, v.Equal(&ClusterVerdict{}))
+}
+
+func TestListersAreInheritedInTheFirstRound(t *testing.T) {
+	earlier := &ClusterVerdict{DownOnlyFor: map[netip.Addr]Listers{node: "shop", otherNode: "shop"}}
+	for isFirstRound, want := range map[bool]map[netip.Addr]Listers{
+		true:  {node: "bank", otherNode: "shop"},
+		false: {node: "bank"},
+	} {
+		v := &ClusterVerdict{IsFirstRound: isFirstRound, DownOnlyFor: map[netip.Addr]Listers{node: "bank"}}
+		v.Inherit(earlier)
+		require.Equal(t, want, v.DownOnlyFor)
+	}
+	require.Equal(t, Listers("shop"), earlier.DownOnlyFor[node], "verdicts are immutable")
+}

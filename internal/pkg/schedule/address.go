@@ -10,32 +10,25 @@ import (
 // address limits the checks of one address. It has Rates.Address slots, each of which starts one check in a period, and its rechecks.
 // Further ports wait for a slot.
 type address[T any] struct {
-	group *Group[T]
-	addr  netip.Addr
-	slots int       // in use
-	crowd *crowd[T] // nil until a port has had to wait
+	group   *Group[T]
+	key     addressKey
+	slots   int        // in use
+	holders []*Turn[T] // of the slots
+	crowd   *crowd[T]  // nil until a port has had to wait
 }
 
-// crowd is what only an address with many ports needs, such as a node.
-type crowd[T any] struct {
-	unchecked, checked queue[T] // the ports that wait
-	handovers          int
-	// sentinels keep their slots while they pass. They have different owners, so they tell a dead address from an owner's firewall.
-	sentinels []*Turn[T]
+// addressKey gives the ports that tenants have listed their own slots, so that they cannot delay the address's real owner.
+type addressKey struct {
+	addr     netip.Addr
+	isListed bool
 }
-
-const (
-	maxSentinels = 2
-	// checkedEvery reserves every fourth slot that is handed over, so that a stream of new ports cannot starve the others.
-	checkedEvery = 4
-)
 
 // waiting returns the number of ports without a slot.
 func (a *address[T]) waiting() int {
 	if a.crowd == nil {
 		return 0
 	}
-	return len(a.crowd.unchecked) + len(a.crowd.checked)
+	return a.crowd.size
 }
 
 // round returns how many periods it takes to check all ports.
@@ -51,20 +44,20 @@ func (a *address[T]) add(t *Turn[T], due time.Time) {
 	}
 
 	if a.crowd == nil {
-		a.crowd = &crowd[T]{}
+		a.crowd = &crowd[T]{lines: map[string]*line[T]{}}
 	}
-	t.enqueue(&a.crowd.unchecked, due)
+	a.crowd.add(t, due)
 }
 
 // openSlot adds a slot, and returns when its first check is due. That is later if it has just been used by a port that is gone.
 func (a *address[T]) openSlot(due time.Time) time.Time {
 	a.slots++
-	closed := a.group.closedSlots[a.addr]
+	closed := a.group.closedSlots[a.key]
 	if len(closed) == 0 || a.slots+len(closed) <= a.group.schedule.rates.Address {
 		return due
 	}
 
-	a.group.closedSlots[a.addr] = closed[1:]
+	a.group.closedSlots[a.key] = closed[1:]
 	if closed[0].After(due) {
 		return closed[0]
 	}
@@ -75,14 +68,14 @@ func (a *address[T]) openSlot(due time.Time) time.Time {
 func (g *Group[T]) expireClosedSlots(now time.Time) {
 	if len(g.closedSlots) > 0 && now.Sub(g.expiredAt) >= g.schedule.period {
 		g.expiredAt = now
-		maps.DeleteFunc(g.closedSlots, func(_ netip.Addr, dues []time.Time) bool { return !slices.ContainsFunc(dues, now.Before) })
+		maps.DeleteFunc(g.closedSlots, func(_ addressKey, dues []time.Time) bool { return !slices.ContainsFunc(dues, now.Before) })
 	}
 }
 
 // keepsSlot reports whether a port stays in its slot after a check, and makes it a sentinel if one is missing.
 func (a *address[T]) keepsSlot(t *Turn[T]) bool {
 	switch {
-	case a.waiting() == 0:
+	case a.waiting() == 0, a.isWithinShare(t):
 		return true
 	case t.last != Passed:
 		return false
@@ -98,10 +91,25 @@ func (a *address[T]) keepsSlot(t *Turn[T]) bool {
 	return true
 }
 
+// isWithinShare reports whether only other tenants' ports wait, and the listers of a port have no more than their part of the slots.
+func (a *address[T]) isWithinShare(t *Turn[T]) bool {
+	if l := a.crowd.lines[t.listers]; l != nil && !l.isEmpty() {
+		return false
+	}
+
+	held := map[string]int{}
+	for _, holder := range a.holders {
+		held[holder.listers]++
+	}
+	claimants := len(held) + len(a.crowd.lines)
+	return held[t.listers]*claimants <= a.slots
+}
+
 // handOver passes a port's slot on, with the time of its next check. So replacing ports causes no further checks.
 func (a *address[T]) handOver(from *Turn[T], due time.Time) {
 	from.hasSlot = false
 	from.lane.demand--
+	a.holders = slices.DeleteFunc(a.holders, func(t *Turn[T]) bool { return t == from })
 	if a.crowd != nil {
 		a.crowd.sentinels = slices.DeleteFunc(a.crowd.sentinels, func(t *Turn[T]) bool { return t == from })
 	}
@@ -113,23 +121,9 @@ func (a *address[T]) handOver(from *Turn[T], due time.Time) {
 
 	a.slots--
 	if a.group.schedule.rates.Address > 0 {
-		a.group.closedSlots[a.addr] = append(a.group.closedSlots[a.addr], due)
+		a.group.closedSlots[a.key] = append(a.group.closedSlots[a.key], due)
 	}
 	if a.slots == 0 {
-		delete(a.group.addresses, a.addr)
+		delete(a.group.addresses, a.key)
 	}
-}
-
-// next removes and returns the port that gets a slot.
-func (c *crowd[T]) next() *Turn[T] {
-	c.handovers++
-	isReserved := c.handovers%checkedEvery == 0 && len(c.checked) > 0
-
-	from := &c.unchecked
-	if isReserved || len(c.unchecked) == 0 {
-		from = &c.checked
-	}
-	t := from.first()
-	t.dequeue()
-	return t
 }

@@ -11,9 +11,9 @@ type Group[T any] struct {
 	schedule  *Schedule[T]
 	budget    budget
 	lanes     map[any]*lane[T]
-	addresses map[netip.Addr]*address[T]
+	addresses map[addressKey]*address[T]
 	// closedSlots has when the slots of removed ports may be used again.
-	closedSlots map[netip.Addr][]time.Time
+	closedSlots map[addressKey][]time.Time
 	expiredAt   time.Time
 
 	queues []*queue[T]  // the rechecks, and then those of the lanes
@@ -36,8 +36,8 @@ type lane[T any] struct {
 
 func newGroup[T any](s *Schedule[T]) *Group[T] {
 	return &Group[T]{
-		schedule: s, budget: newBudget(s.rates.Group, s.period), closedSlots: map[netip.Addr][]time.Time{},
-		lanes: map[any]*lane[T]{}, addresses: map[netip.Addr]*address[T]{}, queues: []*queue[T]{rechecks: {}},
+		schedule: s, budget: newBudget(s.rates.Group, s.period), closedSlots: map[addressKey][]time.Time{},
+		lanes: map[any]*lane[T]{}, addresses: map[addressKey]*address[T]{}, queues: []*queue[T]{rechecks: {}},
 	}
 }
 
@@ -48,6 +48,8 @@ type Place struct {
 	Address netip.Addr
 	// Owner is who can make the target fail: its namespace. Samples have several owners.
 	Owner string
+	// Listers names the tenants that have listed the address, if nothing else says that it is theirs.
+	Listers string
 }
 
 // Add adds a target, whose first check is due at a time.
@@ -57,13 +59,19 @@ func (g *Group[T]) Add(target T, at Place, due time.Time) *Turn[T] {
 		g.lanes[at.Lane] = l
 		g.queues = append(g.queues, &l.unchecked, &l.checked)
 	}
-	if g.addresses[at.Address] == nil {
-		g.addresses[at.Address] = &address[T]{group: g, addr: at.Address}
-	}
 
-	t := &Turn[T]{target: target, lane: g.lanes[at.Lane], address: g.addresses[at.Address], owner: at.Owner}
+	t := &Turn[T]{target: target, lane: g.lanes[at.Lane], owner: at.Owner, listers: at.Listers, nextListers: at.Listers}
+	t.address = g.addressOf(at.Address, at.Listers)
 	t.address.add(t, due)
 	return t
+}
+
+func (g *Group[T]) addressOf(addr netip.Addr, listers string) *address[T] {
+	key := addressKey{addr: addr, isListed: listers != ""}
+	if g.addresses[key] == nil {
+		g.addresses[key] = &address[T]{group: g, key: key}
+	}
+	return g.addresses[key]
 }
 
 // Alarm makes all targets urgent that have not been checked since now, because one has just failed or recovered.
@@ -78,8 +86,11 @@ func (g *Group[T]) Alarm(now time.Time) {
 		l.checked.hastenSample(now, g.schedule.rates.Group/2)
 	}
 	for _, a := range g.addresses {
-		if a.crowd != nil {
-			a.crowd.checked.hastenSample(now, maxSentinels+1)
+		if a.crowd == nil {
+			continue
+		}
+		for _, l := range a.crowd.rotation {
+			l.checked.hastenSample(now, maxSentinels+1)
 		}
 	}
 }

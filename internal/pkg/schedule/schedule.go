@@ -21,7 +21,7 @@ import (
 // Rates limit the checks that start in one period. Urgent checks may double them.
 type Rates struct {
 	Total, Group int
-	Address      int // within a group; 0 is no limit
+	Address      int // within a group, and once more for the ports with Place.Listers; 0 is no limit
 }
 
 // class says which of the two rates a check counts against.

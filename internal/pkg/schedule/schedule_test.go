@@ -175,3 +175,67 @@ func TestAlarmsLeaveTurnsToFailedPorts(t *testing.T) {
 	}
 	require.Greater(t, len(failed.starts), 4)
 }
+
+// addAt adds a port of the only address.
+func (w *world) addAt(listers string, outcome schedule.Outcome) *target {
+	t := &target{outcome: outcome}
+	t.turn = w.groups[0].Add(t, schedule.Place{Lane: 0, Owner: listers, Listers: listers}, w.now)
+	w.targets = append(w.targets, t)
+	return t
+}
+
+func TestListedPortsDelayNoOtherNamespace(t *testing.T) {
+	w := newWorld(1)
+	for range 1000 {
+		w.addAt("tenant", schedule.Failed)
+	}
+	var assigned []*target
+	for range rates.Address {
+		assigned = append(assigned, w.addAt("", schedule.Failed))
+	}
+	listedByOther := w.addAt("shop", schedule.Failed)
+
+	const periods = 20
+	w.run(periods * period)
+
+	w.requireRates(t, periods, 2)
+	for _, port := range assigned {
+		require.Len(t, port.starts, periods)
+	}
+	require.GreaterOrEqual(t, len(listedByOther.starts), periods-1)
+}
+
+func TestPortLeavesTheCrowdOfItsFirstLister(t *testing.T) {
+	w := newWorld(1)
+	running, withSlot := w.addAt("tenant", schedule.Failed), w.addAt("tenant", schedule.Failed)
+	withSlot.turn.Reschedule(w.now.Add(time.Second))
+	require.Equal(t, []*target{running}, w.Start(w.now))
+	for range 1000 {
+		w.addAt("tenant", schedule.Failed)
+	}
+	waiting := w.addAt("tenant", schedule.Failed)
+
+	moved := []*target{running, withSlot, waiting}
+	for _, port := range moved {
+		port.turn.SetListers("")
+	}
+	running.turn.Finish(schedule.Failed, w.now)
+	w.run(10 * period)
+
+	for _, port := range moved {
+		require.Len(t, port.starts, 10)
+	}
+	require.Equal(t, rates.Address+len(moved), w.groups[0].Demand())
+}
+
+func TestManyListersAllGetTurns(t *testing.T) {
+	w := newWorld(1)
+	for i := range 3 * rates.Address {
+		w.addAt(fmt.Sprint(i), schedule.Failed)
+	}
+
+	w.run(30 * period)
+	for _, port := range w.targets {
+		require.GreaterOrEqual(t, len(port.starts), 9)
+	}
+}

@@ -24,6 +24,9 @@ type Turn[T any] struct {
 	address *address[T]
 	owner   string
 
+	listers     string
+	nextListers string // differs only while a check runs
+
 	queue *queue[T] // nil while its check runs
 	index int       // in that queue
 	due   time.Time
@@ -39,13 +42,16 @@ func (t *Turn[T]) Finish(outcome Outcome, due time.Time) {
 	switch a := t.address; {
 	case t.isRemoved:
 		a.handOver(t, due)
+	case t.nextListers != t.listers:
+		a.handOver(t, due)
+		t.joinAddress(due)
 	case outcome == InDoubt:
 		t.enqueue(a.group.queues[rechecks], due)
 	case a.keepsSlot(t):
 		t.enqueue(&t.lane.checked, due)
 	default:
 		a.handOver(t, due)
-		t.enqueue(&a.crowd.checked, due)
+		a.crowd.add(t, due)
 	}
 }
 
@@ -60,14 +66,35 @@ func (t *Turn[T]) Reschedule(due time.Time) {
 // Remove ends the target's turns. A running check keeps its slot until Finish.
 func (t *Turn[T]) Remove() {
 	t.isRemoved = true
-	if t.queue == nil {
+	if t.queue != nil {
+		t.leaveAddress()
+	}
+}
+
+// SetListers moves the target among the ports of its address, because Place.Listers has changed. A running check keeps its
+// slot until Finish.
+func (t *Turn[T]) SetListers(listers string) {
+	t.nextListers = listers
+	if t.queue != nil && listers != t.listers {
+		t.leaveAddress()
+		t.joinAddress(t.due)
+	}
+}
+
+func (t *Turn[T]) joinAddress(due time.Time) {
+	t.listers = t.nextListers
+	t.address = t.address.group.addressOf(t.address.key.addr, t.listers)
+	t.address.add(t, due)
+}
+
+// leaveAddress takes the target out of its queue, and passes its slot on.
+func (t *Turn[T]) leaveAddress() {
+	if !t.hasSlot {
+		t.address.crowd.remove(t)
 		return
 	}
-
 	t.dequeue()
-	if t.hasSlot {
-		t.address.handOver(t, t.due)
-	}
+	t.address.handOver(t, t.due)
 }
 
 // IsRemoved reports whether Remove has been called.
@@ -79,6 +106,7 @@ func (t *Turn[T]) IsCrowded() bool { return t.address.waiting() > 0 }
 func (t *Turn[T]) takeSlot(due time.Time) {
 	t.hasSlot = true
 	t.lane.demand++
+	t.address.holders = append(t.address.holders, t)
 	if t.last == neverChecked {
 		t.enqueue(&t.lane.unchecked, due)
 	} else {

@@ -19,6 +19,14 @@ func OwnerOf(s *discovery.Service) string {
 	return pathhealth.Operator
 }
 
+// ListersOf returns the namespace of a service if that has chosen the addresses of its gateway, as in an annotation.
+func ListersOf(s *discovery.Service, g *discovery.Gateway) pathhealth.Listers {
+	if hasOwnGateways(s) && g.Kind == discovery.GatewayStatic {
+		return pathhealth.Listers(s.Namespace)
+	}
+	return ""
+}
+
 // KindOf returns the kind of a service's gateway, by which the watcher groups gateways that tend to fail together.
 // The static gateways of an external service are its servers themselves, so they have a separate kind.
 func KindOf(s *discovery.Service, g *discovery.Gateway) pathhealth.Kind {

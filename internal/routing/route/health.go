@@ -201,12 +201,12 @@ func hasFailed(health locality.Gateway) bool {
 }
 
 // setHealth sets the health and round-trip time of a hop to the best of its main ports. If only secondary ports may
-// work, the hop is partly up.
-func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck) {
+// work, the hop is partly up. s may be nil.
+func (v *View) setHealth(cluster string, s *discovery.Service, hop *Hop, checks []discovery.PortCheck) {
 	hop.Health = locality.GatewayDown
 	secondaryMayWork := false
 	for _, check := range checks {
-		key, state := v.live.Gateways.Find(cluster, checkKey(hop.Addr, check))
+		key, state := v.findState(cluster, s, checkKey(hop.Addr, check))
 		health := portHealth(check, state)
 		if !check.Main {
 			secondaryMayWork = secondaryMayWork || health != locality.GatewayDown
@@ -224,6 +224,19 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 	if hop.Health == locality.GatewayDown && secondaryMayWork {
 		hop.Health = locality.GatewayPartly
 	}
+}
+
+// findState returns the state of a port as it applies to a service, which may be nil, and its key. An address is not down
+// for a service because ports fail that other namespaces have listed there.
+func (v *View) findState(
+	cluster string, s *discovery.Service, port discovery.GatewayAddress,
+) (discovery.GatewayAddress, discovery.GatewayState) {
+	key, state := v.live.Gateways.Find(cluster, port)
+	isAddressDown := state.Known && !state.Up && key.Port() == 0
+	if isAddressDown && s != nil && v.verdictOf(cluster).Spares(OwnerOf(s), key.Addr()) {
+		return key, discovery.GatewayState{}
+	}
+	return key, state
 }
 
 // healthier returns the better of two results. They rank as listed above.

@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // The health of a hop.
@@ -160,4 +161,42 @@ func TestRoundTripTimeOfHop(t *testing.T) {
 			require.Equal(t, tt.port, got.Measured.Port())
 		})
 	}
+}
+
+func TestAddressThatIsDownOnlyForItsListers(t *testing.T) {
+	const address = "192.0.2.1"
+	tests := []struct {
+		name    string
+		ports   []discovery.Port
+		listers pathhealth.Listers
+		checks  checks
+		want    locality.Gateway
+	}{
+		{"a UDP port follows its own namespace's ports", []discovery.Port{udpPort}, "shop", checks{address + ":0": fails}, down},
+		{"it does not follow another namespace's", []discovery.Port{udpPort}, "tenant", checks{address + ":0": fails}, assumedUp},
+		{"a TCP port then awaits its own check", []discovery.Port{httpPort}, "tenant", checks{address + ":0": fails}, unchecked},
+		{"its own failure counts", []discovery.Port{httpPort}, "tenant", checks{address + ":80": fails}, down},
+		{"an address that is up is so for all", []discovery.Port{udpPort}, "tenant", checks{address + ":0": passes}, up},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			e := export{service: withPorts(tt.ports...), checks: tt.checks}
+			if tt.ports[0] == udpPort {
+				e.service.Gateways = gateway(discovery.GatewayLoadBalancer, discovery.CheckNone, address)
+			}
+			e.verdict.DownOnlyFor = map[netip.Addr]pathhealth.Listers{netip.MustParseAddr(address): tt.listers}
+
+			require.Equal(t, tt.want, newWorld(e).routeTo("east").Gateway)
+		})
+	}
+}
+
+func TestListersOf(t *testing.T) {
+	static := gateway(discovery.GatewayStatic, discovery.CheckTCP, "192.0.2.1")
+	listing := export{service: behind(static...)}.record()
+	require.Equal(t, pathhealth.Listers("shop"), route.ListersOf(listing, &static[0]))
+	require.Empty(t, route.ListersOf(export{}.record(), &static[0]), "the administrator has assigned a gateway set")
+
+	assigned := export{service: behindLoadBalancer}.record()
+	require.Empty(t, route.ListersOf(assigned, &assigned.Gateways[0]), "Kubernetes has assigned a load balancer")
 }

@@ -53,7 +53,7 @@ func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.
 		checks = append(buffer[:0], wholeAddress)
 	}
 
-	hops, whyNone = v.gatewayHops(c.cluster, g, checks)
+	hops, whyNone = v.gatewayHops(c.cluster, service, g, checks)
 	if c.Entry != Gateway {
 		return hops, whyNone // a tunnel is authenticated, so an address that is also used locally is harmless
 	}
@@ -66,9 +66,9 @@ func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.
 }
 
 // gatewayHops lists the addresses of one gateway, with their health at the checked ports. If there are none, whyNone
-// has the reason.
+// has the reason. s may be nil.
 func (v *View) gatewayHops(
-	c *discovery.Cluster, g *discovery.Gateway, checks []discovery.PortCheck,
+	c *discovery.Cluster, s *discovery.Service, g *discovery.Gateway, checks []discovery.PortCheck,
 ) (hops []Hop, whyNone locality.Reach) {
 	whyNone = locality.NoGateway
 	addrs := g.Addresses
@@ -88,7 +88,7 @@ func (v *View) gatewayHops(
 		}
 
 		hop := Hop{Gateway: g, Addr: addr}
-		v.setHealth(c.Name, &hop, checks)
+		v.setHealth(c.Name, s, &hop, checks)
 		if g.Kind == discovery.GatewayTunnel {
 			hop.Relay = v.local.RelayAt(c, addr)
 			if hop.Relay != "" {

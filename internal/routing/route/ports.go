@@ -43,7 +43,7 @@ func (v *View) closedPorts(cluster string, service *discovery.Service, hops []Ho
 
 	for _, check := range hops[0].Gateway.PortChecks(nil, service) {
 		mayBeOpen := func(h Hop) bool {
-			state := v.live.Gateways.State(cluster, checkKey(h.Addr, check))
+			_, state := v.findState(cluster, service, checkKey(h.Addr, check))
 			return !state.Known || state.Up
 		}
 		if !slices.ContainsFunc(hops, mayBeOpen) {

@@ -27,7 +27,7 @@ func (v *View) TunnelHops(cluster string) (hops []Hop) {
 	gateways := v.local.TunnelOf(c)
 	for i := range gateways {
 		checks := []discovery.PortCheck{{Port: gateways[i].Port, Check: discovery.CheckTLS, Main: true}}
-		found, _ := v.gatewayHops(c, &gateways[i], checks)
+		found, _ := v.gatewayHops(c, nil, &gateways[i], checks)
 		hops = append(hops, found...)
 	}
 	return hops

@@ -54,7 +54,7 @@ func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.G
 // GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
 func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
 	outside := v.From(&discovery.Viewer{}) // a viewer in no cluster
-	hops, _ := outside.gatewayHops(c, g, g.PortChecks(nil, nil))
+	hops, _ := outside.gatewayHops(c, nil, g, g.PortChecks(nil, nil))
 	return hops
 }
 

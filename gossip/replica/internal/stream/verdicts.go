@@ -3,7 +3,9 @@ package stream
 import (
 	"maps"
 	"math"
+	"net/netip"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -15,7 +17,7 @@ import (
 const maxInherited = 1 << 15
 
 // encodeVerdict encodes a verdict, which may be nil, in at most room bytes. All failures fit, unless the cluster also has a thousand
-// host names with many addresses.
+// host names with many addresses. They come first, because an agent that lacks the rest acts on all of them.
 func encodeVerdict(v *pathhealth.ClusterVerdict, room int) *wire.ClusterVerdict {
 	if v == nil {
 		return nil
@@ -29,17 +31,41 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, room int) *wire.ClusterVerdict 
 		w.Paths = append(w.Paths, &wire.PathVerdict{Kind: uint32(path.Kind), Ipv6: path.IPv6, State: uint32(p.State), Owner: p.Lost.Owner})
 	}
 
-	const tagAndLength = 2
 	room -= proto.Size(w)
+	fits := func(size int) bool {
+		const tag = 1
+		size = tag + protowire.SizeBytes(size)
+		if size > room {
+			return false
+		}
+		room -= size
+		return true
+	}
+
 	for at := range v.Failures {
 		failure := &wire.GatewayState{Addr: at.Addr().AsSlice(), Port: uint32(at.Port()), Check: uint32(at.Check)}
-		room -= tagAndLength + proto.Size(failure)
-		if room < 0 {
-			break
+		if fits(proto.Size(failure)) {
+			w.Failures = append(w.Failures, failure)
 		}
-		w.Failures = append(w.Failures, failure)
+	}
+	for _, listed := range encodeListed(v.DownOnlyFor) {
+		if fits(proto.Size(listed)) {
+			w.DownOnlyFor = append(w.DownOnlyFor, listed)
+		}
 	}
 	return w
+}
+
+// encodeListed groups addresses by their namespaces.
+func encodeListed(all map[netip.Addr]pathhealth.Listers) map[pathhealth.Listers]*wire.ListedAddresses {
+	groups := map[pathhealth.Listers]*wire.ListedAddresses{}
+	for addr, listers := range all {
+		if groups[listers] == nil {
+			groups[listers] = &wire.ListedAddresses{Namespaces: string(listers)}
+		}
+		groups[listers].Addresses = append(groups[listers].Addresses, addr.AsSlice())
+	}
+	return groups
 }
 
 // decodeVerdict leaves out invalid entries.
@@ -48,6 +74,7 @@ func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 		Endpoints: decodeState(w.GetEndpoints()), Gossip: decodeState(w.GetGossip()), Cluster: decodeState(w.GetCluster()),
 		IsPartial: w.GetPartial(), IsFirstRound: w.GetFirstRound(),
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{}, Failures: map[pathhealth.Port]bool{},
+		DownOnlyFor: map[netip.Addr]pathhealth.Listers{},
 	}
 	for _, p := range w.GetPaths() {
 		verdict := pathhealth.PathVerdict{State: decodeState(p.GetState())}
@@ -61,6 +88,12 @@ func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 	for _, failure := range w.GetFailures() {
 		if at, ok := decodeGatewayAddress(failure); ok {
 			v.Failures[portOf(at)] = true
+		}
+	}
+
+	for _, listed := range w.GetDownOnlyFor() {
+		for _, addr := range decodeAddrs(listed.GetAddresses()) {
+			v.DownOnlyFor[addr] = pathhealth.Listers(listed.GetNamespaces())
 		}
 	}
 	return v
@@ -123,6 +156,8 @@ func knownFailures(g *discovery.GatewayStates) map[string]*pathhealth.ClusterVer
 		maps.Copy(failures, kept.Failures)
 		if len(kept.Inherited) <= maxInherited {
 			maps.Copy(failures, kept.Inherited)
+		} else {
+			kept.DownOnlyFor = nil // it is inherited with them
 		}
 		for at, state := range g.Clusters[cluster] {
 			if state.Up {

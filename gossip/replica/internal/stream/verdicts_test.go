@@ -23,7 +23,8 @@ func withVerdict(v pathhealth.ClusterVerdict) *discovery.GatewayStates {
 func lostEast() *discovery.GatewayStates {
 	return withVerdict(pathhealth.ClusterVerdict{
 		Cluster: pathhealth.Down, Endpoints: pathhealth.Silent, Gossip: pathhealth.Up, IsPartial: true,
-		Failures: map[pathhealth.Port]bool{portOf(deadAddress): true},
+		Failures:    map[pathhealth.Port]bool{portOf(deadAddress): true},
+		DownOnlyFor: map[netip.Addr]pathhealth.Listers{deadAddress.Addr(): "bank,shop"},
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{
 			{Kind: 2}:             {State: pathhealth.Down, Lost: pathhealth.Scope{All: true}},
 			{Kind: 3, IPv6: true}: {State: pathhealth.Down, Lost: pathhealth.Scope{Owner: "shop"}},
@@ -52,6 +53,9 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, discovery.GatewayState{Known: tt.wantKept}, got.State("east", deadAddress))
 				require.Equal(t, tt.wantKept, got.Verdicts["east"].IsAnyDown())
+				if tt.wantKept {
+					require.True(t, got.Verdicts["east"].Spares("voice", deadAddress.Addr()), "the failure stays that of its listers")
+				}
 			}
 		})
 	}
