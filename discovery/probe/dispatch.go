@@ -25,6 +25,8 @@ type job struct {
 	target  *Target
 	began   time.Time
 	timeout time.Duration
+
+	followsNeighboursPass bool // see interruption.go
 }
 
 // dispatch starts the checks that are due, until ctx ends.
@@ -64,7 +66,9 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	for _, probe := range p.schedule.Start(now) {
 		probe.group.recordCheckStart(probe)
 		timeout := max(probe.timeout, p.health.Timeout) // a slow tunnel has a longer timeout of its own
-		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: timeout})
+		jobs = append(jobs, job{
+			probe: probe, target: probe.target, began: now, timeout: timeout, followsNeighboursPass: probe.group.hasNeighbourPassed(probe),
+		})
 	}
 
 	nextDue := p.schedule.NextDue(now.Add(maxInterval)) // the argument is an upper bound
@@ -139,11 +143,13 @@ func (p *Prober) finishJob(j job, r result) (state *State, shouldLog bool) {
 	if r.passed() {
 		p.sharePassLocked(probe) // so that the other watcher replicas can postpone their check
 	}
+	wasDown, isDown := before.state.Status == Down, probe.state.Status == Down
+	if hasHastened := probe.group.followInterruption(j, wasDown, p.health); hasHastened {
+		wake.Notify(p.batches.wakeUp)
+	}
 	if mustPublishSooner := probe.group.recordChange(&before, probe); mustPublishSooner {
 		wake.Notify(p.refreshNeeded)
 	}
-
-	wasDown, isDown := before.state.Status == Down, probe.state.Status == Down
 	return probe.state, !isSample && wasDown != isDown
 }
 

@@ -25,9 +25,10 @@ type group struct {
 	needsRebuild bool           // the targets have changed since the probes were made
 
 	// When the probes are checked.
-	turns             *schedule.Group[*targetProbe] // decides which probe is next
-	checkQuota        int                           // how many checks the group gets in a period
-	firstPeriodProbes int                           // how many were started in the first period; Prober.Decided waits for them
+	turns             *schedule.Group[*targetProbe]       // decides which probe is next
+	checkQuota        int                                 // how many checks the group gets in a period
+	firstPeriodProbes int                                 // how many were started in the first period; Prober.Decided waits for them
+	neighbourhoods    map[neighbourhoodKey]*neighbourhood // see interruption.go
 
 	// The group's part of the Snapshot.
 	heartbeat     pathhealth.Heartbeat // from gossip; it is judged together with the results
@@ -89,6 +90,7 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	for _, probe := range old {
 		probe.turn.Remove()
 	}
+	g.dropEmptyNeighbourhoods()
 
 	// Schedule the new probes service by service. A service has addresses in many zones, so a few checks cover all zones.
 	slices.SortStableFunc(added, byCheckOrder)

@@ -27,6 +27,16 @@ type checkOrder struct {
 	seen     map[ownerAndKind]bool // the combinations whose first service has a rank
 }
 
+// precedence comes before all else in the order of checks. An unchecked port follows the checked ones of its address, which
+// must not move a single writer.
+type precedence int
+
+const (
+	ofCluster precedence = iota // a gateway set or the tunnel
+	ofSingleWriter
+	ofOtherService
+)
+
 type ownerAndKind struct {
 	owner string
 	kind  pathhealth.Kind
@@ -34,7 +44,7 @@ type ownerAndKind struct {
 
 // assignRank ranks one service. A gateway set or the tunnel counts as a service too. Each of its gateways has an origin of
 // its own, because their kinds may differ. The rank is written into all these origins, to which the targets point.
-func (o *checkOrder) assignRank(origins []*pathhealth.Origin) {
+func (o *checkOrder) assignRank(origins []*pathhealth.Origin, order precedence) {
 	if len(origins) == 0 {
 		return
 	}
@@ -42,11 +52,11 @@ func (o *checkOrder) assignRank(origins []*pathhealth.Origin) {
 	// The origins all have the same owner. A service gets only one rank, so it counts under the kind of the first.
 	key := ownerAndKind{origins[0].Owner, origins[0].Kind}
 
+	const afterAllServices = 4 * maxProbesPerGroup // more than have a rank
 	o.services++
-	rank := o.services
+	rank := int(order)*2*afterAllServices + o.services
 	if o.seen[key] {
-		const afterAllFirstServices = 2 * maxProbesPerGroup // more than there are services
-		rank += afterAllFirstServices
+		rank += afterAllServices
 	}
 	o.seen[key] = true
 

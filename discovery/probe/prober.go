@@ -32,6 +32,7 @@
 //	order.go                                   gives it a place in package schedule
 //	dispatch.go, check.go                      run the checks that are due
 //	target_probe.go                            decides whether a target is up or down
+//	interruption.go                            brings back the ports that failed with their node or path
 //	states.go                                  judges a cluster's results together, and condenses them for the agents
 //	urgency.go, publish.go                     publish that in a [Snapshot]
 //
@@ -57,6 +58,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 const (
@@ -127,8 +129,9 @@ type Prober struct {
 	changeLog     changeLog
 	refreshNeeded chan struct{} // wakes Run when a group has changed
 
-	tableMu sync.Mutex               // taken before mu; lets SetTable read the table without holding mu
-	inputs  map[string]clusterInputs // by cluster, as of the last SetTable; guarded by tableMu
+	tableMu       sync.Mutex               // taken before mu; lets SetTable read the table without holding mu
+	inputs        map[string]clusterInputs // by cluster, as of the last SetTable; guarded by tableMu
+	singleWriters route.SingleWriters      // guarded by tableMu
 
 	mu              sync.Mutex // guards all that changes below
 	health          Health

@@ -47,7 +47,9 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 			continue
 		}
 		p.inputs[c.Name] = in
-		list := collectTargets(table, view, in) // without mu, so that checks go on meanwhile
+		p.singleWriters.Update(table)
+		singleWriters := p.singleWriters.ExportedBy(func(cluster string) bool { return cluster == c.Name })
+		list := collectTargets(table, view, in, singleWriters) // without mu, so that checks go on meanwhile
 
 		p.mu.Lock()
 		p.setWantedLocked(c.Name, list)

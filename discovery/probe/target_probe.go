@@ -32,9 +32,10 @@ type targetProbe struct {
 	id             uint64        // the target's ID among watcher replicas; 0 until cachedID sets it
 	postponedUntil time.Time     // set when another watcher's check has passed
 
-	streak    int  // consecutive passes if isPassing, or else consecutive failures
-	silences  int  // consecutive checks without any reply
-	isPassing bool // the last check has passed
+	streak         int  // consecutive passes if isPassing, or else consecutive failures
+	silences       int  // consecutive checks without any reply
+	lonelyFailures int  // failed checks that followed a neighbour's pass: see interruption.go
+	isPassing      bool // the last check has passed
 
 	isInFirstPeriod bool // it is among the first probes of its group, for which Decided waits
 	isCondemned     bool // the last snapshot infers that it is down, from the silence of its neighbours
@@ -198,4 +199,20 @@ func (p *targetProbe) smoothRTT(measured time.Duration) time.Duration {
 		return p.rtt
 	}
 	return published
+}
+
+// hasten has the target checked out of turn, but no more often than one whose status is in doubt.
+func (p *targetProbe) hasten(h Health) {
+	p.turn.Hasten(laterOf(time.Now(), p.observed.CheckedAt.Add(h.recheckInterval())))
+}
+
+// forgetFailure makes the target unchecked again.
+func (p *targetProbe) forgetFailure() {
+	p.setState(State{})
+	p.streak = 0
+	p.silences = 0
+	p.lonelyFailures = 0
+	p.observed.IsSilent = false
+	p.observed.IsRefused = false
+	p.observed.DoubtedSince = time.Time{}
 }

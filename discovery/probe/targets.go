@@ -22,7 +22,7 @@ import (
 func Of(table *discovery.Table, localCluster string) (all []Target) {
 	view := route.Of(table, localCluster)
 	for _, cluster := range *table.Records() {
-		for _, t := range collectTargets(table, view, clusterInputs{record: cluster}).targets {
+		for _, t := range collectTargets(table, view, clusterInputs{record: cluster}, nil).targets {
 			if t.origin.Role == pathhealth.Gateway { // not a sample
 				all = append(all, *t.Target)
 			}
@@ -43,8 +43,8 @@ type targetCollector struct {
 	endpoints        []endpoint // the endpoints of such services, from which the samples are drawn
 }
 
-// collectTargets lists the targets of one cluster, the most important first.
-func collectTargets(table *discovery.Table, view *route.View, in clusterInputs) targetList {
+// collectTargets lists the targets of one cluster, the most important first. singleWriters are among its services.
+func collectTargets(table *discovery.Table, view *route.View, in clusterInputs, singleWriters []discovery.Key) targetList {
 	cluster := in.record
 	c := &targetCollector{
 		in:    in,
@@ -55,6 +55,11 @@ func collectTargets(table *discovery.Table, view *route.View, in clusterInputs) 
 
 	for _, set := range cluster.GatewaySets {
 		c.addClusterWide(set.Gateways)
+	}
+	for _, key := range singleWriters {
+		if s := table.Service(cluster.Name, key); s != nil && s.Ready() > 0 && !s.Tunnel {
+			c.addServiceGateways(s, cluster.GatewaysFor(s), ofSingleWriter)
+		}
 	}
 	// A shape stands for all services with the same ports, gateways and settings.
 	for _, shape := range table.Shapes(cluster.Name) {
@@ -84,7 +89,7 @@ func (c *targetCollector) addService(s *discovery.Service) {
 	// The service's gateways or tunnel are checked even if local clients connect directly. They are the fallback, and
 	// their RTT gives the cluster's distance.
 	if class.Entry != route.Tunnel {
-		c.addServiceGateways(s, class.Gateways)
+		c.addServiceGateways(s, class.Gateways, ofOtherService)
 	} else if !c.in.isTunnelIdle {
 		c.addClusterWide(class.Gateways)
 	}
@@ -92,7 +97,7 @@ func (c *targetCollector) addService(s *discovery.Service) {
 
 // addServiceGateways adds the ports that a service uses at its gateways. If any of them needs a new check, the
 // service gets a rank in the order of checks.
-func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []discovery.Gateway) {
+func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []discovery.Gateway, order precedence) {
 	usesGatewaySet := len(s.Gateways) == 0
 
 	var checks []discovery.PortCheck // a buffer that is reused
@@ -111,7 +116,7 @@ func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []di
 			}
 		}
 	}
-	c.order.assignRank(newOrigins)
+	c.order.assignRank(newOrigins, order)
 }
 
 // addClusterWide adds a gateway set or the tunnel.
@@ -125,7 +130,7 @@ func (c *targetCollector) addClusterWide(gateways []discovery.Gateway) {
 			newOrigins = append(newOrigins, origin)
 		}
 	}
-	c.order.assignRank(newOrigins)
+	c.order.assignRank(newOrigins, ofCluster)
 }
 
 // isClusterWide reports whether a target is owned by the cluster's operator, and not by a namespace.

@@ -70,8 +70,12 @@ func (l *line[T]) isEmpty() bool { return len(l.unchecked)+len(l.checked) == 0 }
 // next returns the port of a line that gets a slot.
 func (l *line[T]) next() *Turn[T] {
 	l.handovers++
-	isReserved := l.handovers%checkedEvery == 0 && len(l.checked) > 0
-	if isReserved || len(l.unchecked) == 0 {
+	switch {
+	case len(l.checked) == 0:
+		return l.unchecked.first()
+	case len(l.unchecked) == 0, l.handovers%checkedEvery == 0:
+		return l.checked.first()
+	case l.checked.first().isHastened && l.handovers%2 == 0: // urgent checks get half of the slots
 		return l.checked.first()
 	}
 	return l.unchecked.first()

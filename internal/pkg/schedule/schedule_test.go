@@ -239,3 +239,25 @@ func TestManyListersAllGetTurns(t *testing.T) {
 		require.GreaterOrEqual(t, len(port.starts), 9)
 	}
 }
+
+func TestHastenedTargetsGoFirst(t *testing.T) {
+	for name, addresses := range map[string]int{"at a crowded address": 1, "beyond the rate of the group": 2000, "both": 100} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(1)
+			for i := range 2000 {
+				w.add(0, 0, i%addresses, schedule.Failed)
+				w.now = w.now.Add(time.Microsecond)
+			}
+			hastened := w.targets[len(w.targets)-1]
+			for len(hastened.starts) == 0 {
+				w.run(period)
+			}
+
+			for range 10 {
+				hastened.turn.Hasten(w.now)
+			}
+			w.run(10 * period)
+			require.Len(t, hastened.starts, 2, "once, and then in its turn")
+		})
+	}
+}

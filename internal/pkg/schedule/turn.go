@@ -31,14 +31,16 @@ type Turn[T any] struct {
 	index int       // in that queue
 	due   time.Time
 
-	last      Outcome
-	hasSlot   bool // of its address
-	isRemoved bool
+	last       Outcome
+	hasSlot    bool // of its address
+	isHastened bool // its next check is urgent
+	isRemoved  bool
 }
 
 // Finish ends the check that Start has returned, and says when the next one is due.
 func (t *Turn[T]) Finish(outcome Outcome, due time.Time) {
 	t.last = outcome
+	t.isHastened = false
 	switch a := t.address; {
 	case t.isRemoved:
 		a.handOver(t, due)
@@ -61,6 +63,23 @@ func (t *Turn[T]) Reschedule(due time.Time) {
 		t.due = due
 		heap.Fix(t.queue, t.index)
 	}
+}
+
+// Hasten makes the next check urgent, and due at a time. A port of a crowded address gets one of the next slots for it, so
+// that the limit of the address still holds. It does nothing while a check runs.
+func (t *Turn[T]) Hasten(due time.Time) {
+	urgent := t.address.group.queues[rechecks]
+	if t.queue == nil || t.queue == urgent || t.isHastened {
+		return
+	}
+
+	t.isHastened = true
+	if !t.hasSlot {
+		t.Reschedule(t.queue.first().due.Add(-1))
+		return
+	}
+	t.dequeue()
+	t.enqueue(urgent, due)
 }
 
 // Remove ends the target's turns. A running check keeps its slot until Finish.
@@ -107,9 +126,13 @@ func (t *Turn[T]) takeSlot(due time.Time) {
 	t.hasSlot = true
 	t.lane.demand++
 	t.address.holders = append(t.address.holders, t)
-	if t.last == neverChecked {
+
+	switch {
+	case t.isHastened:
+		t.enqueue(t.address.group.queues[rechecks], due)
+	case t.last == neverChecked:
 		t.enqueue(&t.lane.unchecked, due)
-	} else {
+	default:
 		t.enqueue(&t.lane.checked, due)
 	}
 }
