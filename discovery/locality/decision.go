@@ -67,7 +67,8 @@ type placement struct {
 	rank        int        // the index of its tier in decision.order; 0 is the most preferred
 	destination int        // the index of the entry in decision.destinations that matches it, or noDestination
 	isDemoted   bool       // it is one tier lower than usual, because it sends no heartbeats
-	impairment  impairment // its most serious problem
+	problem     impairment // its most serious one
+	impairment  impairment // the same, without the failed checks of a candidate that keeps its clients
 	role        role       // whether it may get answers
 }
 
@@ -95,6 +96,7 @@ func (d *decision) placeCandidates() {
 			place.rank++
 		}
 		place.destination = matchDestination(d.destinations, c.Locality)
-		place.impairment = c.impairment(isSilent)
+		place.problem = c.impairment(isSilent)
+		place.impairment = c.excuse(place.problem)
 	}
 }

@@ -112,3 +112,16 @@ func (c *Candidate) impairment(isSilent bool) impairment {
 	}
 	return unimpaired
 }
+
+// excuse returns the impairment that selects a candidate. Failed checks do not count against one that keeps its clients.
+func (c *Candidate) excuse(problem impairment) impairment {
+	switch {
+	case !c.Health.KeepsClients || !problem.failsChecks():
+		return problem
+	case c.isDrainedByOperator():
+		return drainedByOperator
+	}
+	return unimpaired
+}
+
+func (i impairment) failsChecks() bool { return i == mainPortDown || i == down || i == downAndSilent }

@@ -14,6 +14,7 @@ import (
 // TestEligibility has the rules that say which clusters may get answers. A row names each cluster after its tier, and lists only
 // how it differs from a healthy one: see decideByTierNames.
 func TestEligibility(t *testing.T) {
+	held := pathhealth.Health{KeepsClients: true, KeepsTier: true}
 	tests := []struct {
 		name       string
 		candidates []Candidate
@@ -63,6 +64,43 @@ func TestEligibility(t *testing.T) {
 			name:       "among equally impaired clusters, the nearest gets the answers",
 			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown}, {Cluster: "far", Gateway: GatewayDown}},
 			want:       []outcome{in(ReasonPanic), standby(ReasonStandby)},
+		},
+
+		// A single writer's export may keep its clients although it fails.
+		{
+			name:       "it is selected as if it passed, and its verdict says that it fails",
+			candidates: []Candidate{{Cluster: "far", Gateway: GatewayDown, Health: held}, {Cluster: "zone", Priority: 1}},
+			want:       []outcome{in(ReasonPanic), standby(ReasonStandby)},
+		},
+		{
+			name:       "so it is with its main port down",
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayPartly, Health: held}, {Cluster: "far"}},
+			want:       []outcome{in(ReasonPanic), standby(ReasonStandby)},
+		},
+		{
+			name:       "and without heartbeats",
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: Silent, Health: held}, {Cluster: "far"}},
+			want:       []outcome{in(ReasonLastResort), standby(ReasonStandby)},
+		},
+		{
+			name:       "a primary that has left does not return when its standby fails too",
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown}, {Cluster: "far", Priority: 1, Gateway: GatewayDown, Health: held}},
+			want:       []outcome{out(ReasonDown), in(ReasonPanic)},
+		},
+		{
+			name:       "one without clients to keep is out",
+			candidates: []Candidate{{Cluster: "zone"}, {Cluster: "far", Priority: 1, Gateway: GatewayDown, Health: held}},
+			want:       []outcome{in(ReasonChosen), out(ReasonDown)},
+		},
+		{
+			name:       "a drain still moves its clients",
+			candidates: []Candidate{{Cluster: "zone", Spare: true, Gateway: GatewayDown, Health: held}, {Cluster: "far", Priority: 1}},
+			want:       []outcome{out(ReasonDown), in(ReasonChosen)},
+		},
+		{
+			name:       "and so does the loss of its Pods",
+			candidates: []Candidate{{Cluster: "zone", Total: 2, Gateway: GatewayDown, Health: held}, {Cluster: "far", Priority: 1}},
+			want:       []outcome{out(ReasonNoReady), in(ReasonChosen)},
 		},
 
 		// What makes a cluster impaired.

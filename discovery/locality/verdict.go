@@ -51,9 +51,7 @@ func (d *decision) setVerdicts(split answerSplit) {
 		place := &d.placements[i]
 		v.noteCircumstances(&d.candidates[i])
 		if place.role == roleOut {
-			v.Tier = TierOut
-			v.Reason = outReason(&d.candidates[i], place.impairment)
-			v.Stale, v.frozen, v.keepsTier = false, false, false // it is in no answer and no tier
+			v.setOut(&d.candidates[i], place.problem)
 			continue
 		}
 
@@ -73,7 +71,17 @@ func (d *decision) setVerdicts(split answerSplit) {
 		case place.role == roleSecondaryPorts: // the main port of its gateway is down
 			v.Reason = ReasonPartly
 		}
+
+		if isExcused := place.impairment != place.problem; isExcused && !v.In { // it has no clients to keep, and is no standby
+			v.setOut(&d.candidates[i], place.problem)
+		}
 	}
+}
+
+// setOut makes the verdict that of a candidate in no answer and no tier.
+func (v *Verdict) setOut(c *Candidate, problem impairment) {
+	*v = Verdict{Tier: TierOut, Band: v.Band, Reason: outReason(c, problem)}
+	v.noteCircumstances(c)
 }
 
 // noteCircumstances keeps what the text of the rule depends on.
@@ -89,7 +97,7 @@ func (d *decision) setByTier(v *Verdict, place *placement, split answerSplit, ne
 	if place.rank != nearestServingRank {
 		reason = ReasonSpill // it gets only the answers that nearer tiers cannot take
 	}
-	v.takeShare(split.groups[place.rank], reason, place.impairment)
+	v.takeShare(split.groups[place.rank], reason, place.problem)
 	v.Detail = d.tierDetail(v, place)
 }
 
@@ -116,7 +124,7 @@ func (d *decision) setByDistributeRule(v *Verdict, place *placement, split answe
 		return
 	}
 
-	v.takeShare(split.groups[split.groupIndex(place)], ReasonDistribute, place.impairment)
+	v.takeShare(split.groups[split.groupIndex(place)], ReasonDistribute, place.problem)
 	v.Detail = d.destinations[place.destination].text
 
 	// All clusters that the rule matches are in the first tier, so their weights must reflect the rule's percentages.

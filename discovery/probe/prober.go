@@ -35,6 +35,7 @@
 //	interruption.go                            brings back the ports that failed with their node or path
 //	states.go                                  judges a cluster's results together, and condenses them for the agents
 //	urgency.go, publish.go                     publish that in a [Snapshot]
+//	history.go                                 adds the order of the results, for single writers
 //
 // tunnel.go, visit.go and endpoints.go add what only tunnels, published hosts and local endpoints need.
 //

@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // This file turns the results of one cluster's checks into what agents get: the states of its addresses and ports, and
@@ -139,7 +140,7 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 		case len(s.states) < limit:
 			s.states[at] = state
 		case !state.Up:
-			s.verdict.Failures[pathhealth.Port{AddrPort: at.AddrPort, Check: uint8(at.Check)}] = true
+			s.verdict.Failures[route.PortOf(at)] = true
 		}
 	}
 

@@ -26,6 +26,7 @@ type targetProbe struct {
 	group    *group
 	turn     *schedule.Turn[*targetProbe]
 	observed pathhealth.Observation // the evidence for package pathhealth
+	history  history
 
 	rtt            time.Duration // smoothed; State.RTT follows only its larger changes
 	timeout        time.Duration // for a tunnel on a slow path; replaces Health.Timeout if it is longer
@@ -84,6 +85,7 @@ func (p *targetProbe) observe(r result, began time.Time, h Health) schedule.Outc
 		state.Since = time.Now()
 	}
 	p.setState(state)
+	p.recordHistory(began)
 
 	return p.outcomeOf(r)
 }

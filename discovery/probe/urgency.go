@@ -56,6 +56,8 @@ func (g *group) routinePause(period time.Duration) time.Duration {
 // urgencyOf compares a probe before and after a check, and says how soon the difference must be published.
 func (g *group) urgencyOf(before, after *targetProbe) urgency {
 	switch {
+	case before.history.isAwaited:
+		return urgent // a single writer may move with this result
 	case after.isCondemned && after.silences == 0:
 		return urgent // the target was inferred to be down, but it has replied
 	case before.observed.IsSilent != after.observed.IsSilent:

@@ -61,7 +61,7 @@ func isAffine(b *serving.Backend) bool { return b.Affine || b.Export.Service.Cli
 
 // isDown reports whether a backend's cluster has been unreachable for so long that connections would be refused too.
 func (r router) isDown(b *serving.Backend) bool {
-	if r.tunnel == nil || b.Rank() < serving.RankUnreachable {
+	if r.tunnel == nil || b.Holds || b.Obstacle.Rank() < serving.RankUnreachable {
 		return false
 	}
 	t := r.tunnel()

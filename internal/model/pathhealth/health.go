@@ -12,6 +12,8 @@ type Health struct {
 	IsDown bool
 	// KeepsTier reports that missing heartbeats do not demote the export.
 	KeepsTier bool
+	// KeepsClients reports that the export is selected as if it passed its checks, because no standby has proved better.
+	KeepsClients bool
 }
 
 // Cause says why an export stays in the answers or leaves them.

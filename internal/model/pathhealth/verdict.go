@@ -87,6 +87,8 @@ type ClusterVerdict struct {
 
 	// DownOnlyFor has the addresses that are down only by the checks of listed ports, with those who have listed them.
 	DownOnlyFor map[netip.Addr]Listers
+	// Held has the single writers, as NAME.NAMESPACE, whose export fails but keeps its clients: see package hold.
+	Held map[string]bool
 }
 
 // Spares reports whether an address that is down is so only for other namespaces than an owner.
@@ -152,5 +154,5 @@ func (v *ClusterVerdict) Equal(o *ClusterVerdict) bool {
 	return v.Endpoints == o.Endpoints && v.Gossip == o.Gossip && v.Cluster == o.Cluster &&
 		v.IsPartial == o.IsPartial && v.IsFirstRound == o.IsFirstRound &&
 		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited) &&
-		maps.Equal(v.DownOnlyFor, o.DownOnlyFor)
+		maps.Equal(v.DownOnlyFor, o.DownOnlyFor) && maps.Equal(v.Held, o.Held)
 }

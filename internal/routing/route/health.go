@@ -19,9 +19,9 @@ import (
 //
 //	row  evidence about an export                              ordinary service           single writer
 //	1    its own check passes                                  stays                      stays
-//	2    its own check fails                                   leaves                     leaves
-//	3    the gateways of several services on its path stopped  leaves                     leaves
-//	4    on a shared network, sampled Pods and gossip stopped  leaves                     leaves
+//	2    its own check fails                                   leaves                     leaves for a standby that passes
+//	3    the gateways of several services on its path stopped  leaves                     leaves for a standby that passes
+//	4    on a shared network, sampled Pods and gossip stopped  leaves                     leaves for a standby that passes
 //	5    heartbeats have stopped, and nothing replies          leaves for an alternative  stays
 
 // judge returns the health of an export. r has its hops.
@@ -35,7 +35,15 @@ func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) path
 	lacksHeartbeats := r.Freshness == locality.Silent || cause.Evidence() == pathhealth.ByHeartbeats
 	keepsTier := v.isProvenAlive(r, s, cause) || lacksHeartbeats && service.mayHaveOneWriter()
 
-	return pathhealth.Health{Cause: cause, Evidence: cause.Evidence(), IsDown: cause.IsDown(), KeepsTier: keepsTier}
+	return pathhealth.Health{
+		Cause: cause, Evidence: cause.Evidence(), IsDown: cause.IsDown(), KeepsTier: keepsTier, KeepsClients: v.isHeld(r.Cluster, s),
+	}
+}
+
+// isHeld reports whether the watcher has no proof yet that a single writer's fault in a cluster is not also that of its standbys.
+func (v *View) isHeld(cluster string, s *discovery.Service) bool {
+	held := v.verdictOf(cluster).Held
+	return len(held) > 0 && held[string(s.Key())]
 }
 
 // findCause finds the row of the table for an export. It does not look at the service's other exports.

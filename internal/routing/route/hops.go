@@ -47,13 +47,7 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, why
 // serviceHopsAt lists the hops to an export through one of its gateways.
 func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.Service) (hops []Hop, whyNone locality.Reach) {
 	var buffer [discovery.MaxPortChecks]discovery.PortCheck // avoids an allocation
-	checks := g.PortChecks(buffer[:0], service)
-	if hasNoPortToCheck(service, g) { // as for a UDP service, which relies on the address's other ports
-		wholeAddress := discovery.PortCheck{Port: 0, Main: true}
-		checks = append(buffer[:0], wholeAddress)
-	}
-
-	hops, whyNone = v.gatewayHops(c.cluster, service, g, checks)
+	hops, whyNone = v.gatewayHops(c.cluster, service, g, checksOf(buffer[:0], g, service))
 	if c.Entry != Gateway {
 		return hops, whyNone // a tunnel is authenticated, so an address that is also used locally is harmless
 	}
@@ -63,6 +57,15 @@ func (v *View) serviceHopsAt(g *discovery.Gateway, c *Class, service *discovery.
 		whyNone = locality.Refused
 	}
 	return kept, whyNone
+}
+
+// checksOf appends the checks that say whether a gateway works for a service to an empty buffer.
+func checksOf(buffer []discovery.PortCheck, g *discovery.Gateway, service *discovery.Service) []discovery.PortCheck {
+	if hasNoPortToCheck(service, g) { // as for a UDP service, which relies on the address's other ports
+		wholeAddress := discovery.PortCheck{Port: 0, Main: true}
+		return append(buffer, wholeAddress)
+	}
+	return g.PortChecks(buffer, service)
 }
 
 // gatewayHops lists the addresses of one gateway, with their health at the checked ports. If there are none, whyNone

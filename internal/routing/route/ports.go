@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // TranslatedPorts returns the ports of an external service (an Istio ServiceEntry) whose target port differs from the
@@ -51,4 +52,47 @@ func (v *View) closedPorts(cluster string, service *discovery.Service, hops []Ho
 		}
 	}
 	return ports
+}
+
+// CheckedPort is a port whose health check may decide about an export.
+type CheckedPort struct {
+	// Port has the number 0 if the export follows the other ports of the address, as with UDP.
+	Port           pathhealth.Port
+	Path           pathhealth.Path
+	IsMain, IsDown bool
+}
+
+// CheckedPorts returns the ports at all gateways of an export, healthy or not. There are none if clients reach Pods directly.
+func (v *View) CheckedPorts(export discovery.Candidate) (ports []CheckedPort) {
+	c, s := v.Classify(export), export.Service
+	if c.Kind == Direct && !HasExternalEndpoints(s) {
+		return nil
+	}
+
+	for i := range c.Gateways {
+		g := &c.Gateways[i]
+		if isCheckDisabledByUser(s, g) {
+			continue
+		}
+
+		addrs := g.Addresses
+		if len(addrs) == 0 {
+			addrs, _ = v.live.Gateways.Host(export.Cluster, g.Hostname)
+		}
+		for _, check := range checksOf(nil, g, s) {
+			for _, addr := range addrs {
+				key := checkKey(addr, check).Plain()
+				_, state := v.findState(export.Cluster, s, key)
+				ports = append(ports, CheckedPort{
+					Port: PortOf(key), Path: pathhealth.PathOf(KindOf(s, g), addr), IsMain: check.Main, IsDown: state.Known && !state.Up,
+				})
+			}
+		}
+	}
+	return ports
+}
+
+// PortOf returns the key of a health check as package pathhealth has it.
+func PortOf(key discovery.GatewayAddress) pathhealth.Port {
+	return pathhealth.Port{AddrPort: key.AddrPort, Check: uint8(key.Check)}
 }

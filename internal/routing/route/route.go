@@ -114,6 +114,9 @@ func (v *View) setHops(r *Route, key discovery.Key, c Class, s *discovery.Servic
 	case c.Entry == Tunnel:
 		r.Reach = v.tunnelReach(key)
 		r.Hops = selectHops(hops, s)
+	case v.isHeld(c.cluster.Name, s): // no IP family or port may move to a standby either
+		r.Reach = locality.ByGateway
+		r.Hops = selectHopsOfEachFamily(hops, s)
 	default:
 		r.Reach = locality.ByGateway
 		r.HasFailedFamily = hasFailedFamily(hops) // before selectHops overwrites them

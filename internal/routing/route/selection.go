@@ -22,6 +22,18 @@ func selectHops(hops []Hop, service *discovery.Service) []Hop {
 	return limitPerFamily(hops)
 }
 
+// selectHopsOfEachFamily is selectHops without comparing the health of the two IP families.
+func selectHopsOfEachFamily(hops []Hop, service *discovery.Service) []Hop {
+	v4, v6 := healthByFamily(hops)
+	hops = slices.DeleteFunc(hops, func(h Hop) bool {
+		if h.Addr.Unmap().Is6() {
+			return h.rank() > v6.best
+		}
+		return h.rank() > v4.best
+	})
+	return limitPerFamily(keepSamePorts(dropReplaced(hops), service))
+}
+
 // keepHealthiest removes the hops that are down or not checked yet, as long as there are better ones.
 func keepHealthiest(hops []Hop) []Hop {
 	best := slices.MinFunc(hops, func(x, y Hop) int { return cmp.Compare(x.rank(), y.rank()) }).rank()

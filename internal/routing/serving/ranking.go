@@ -45,7 +45,11 @@ type Backend struct {
 
 // Rank returns when the backend is tried.
 func (b *Backend) Rank() Rank {
-	if b.Holds {
+	keepsClients := b.Obstacle == Unreachable && b.Export != nil && b.Export.Candidate.Health.KeepsClients
+	switch {
+	case keepsClients && b.Export.Candidate.Spare:
+		return RankDrained
+	case keepsClients, b.Holds:
 		return RankUsable
 	}
 	return b.Obstacle.Rank()

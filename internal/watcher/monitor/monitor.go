@@ -1,7 +1,8 @@
 // Package monitor watches over the health of remote clusters. It gives the table and the state of gossip to a prober, and
 // sends the results to the watcher's agents. It knows neither how checks run nor how their results are used.
 //
-// Start reading at [Monitor.Run]. peers.go keeps the gossip addresses, and usage.go limits the checks that pass through relays.
+// Start reading at [Monitor.Run]. peers.go keeps the gossip addresses, holds.go adds the single writers that must not move
+// yet, and usage.go limits the checks that pass through relays.
 package monitor
 
 import (
@@ -17,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+	"github.com/isthmus-dns/isthmus/internal/routing/hold"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
@@ -35,6 +37,9 @@ type Replica interface {
 	Ready() bool
 	// Heard returns when a cluster was last seen, and false if it has not been seen.
 	Heard(cluster string) (time.Time, bool)
+	// View and Gateways return what the agents have of the local cluster, and its virtual IPs. Both may be nil.
+	View() *discovery.Viewer
+	Gateways() *discovery.GatewayStates
 }
 
 // Config is what a Monitor needs.
@@ -63,6 +68,7 @@ type Monitor struct {
 	// Only the goroutine of Run uses the rest. A time is zero until its event has happened.
 	usage          usage
 	peers          peers
+	holds          holds
 	startedAt      time.Time
 	lastPass       time.Time
 	listeningSince time.Time       // when the process started or was resumed
@@ -92,6 +98,7 @@ func New(c Config) (*Monitor, error) {
 		log:      c.Checks.Logger,
 		usage:    usage{routes: tunnel.Routes{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
 		peers:    peers{local: c.Cluster, members: c.Members, heard: c.Replica.Heard},
+		holds:    holds{keeper: hold.Keeper{Checks: prober}, table: c.Table, replica: c.Replica},
 	}, nil
 }
 
@@ -174,9 +181,9 @@ func (m *Monitor) sendResults(now time.Time) {
 	}
 
 	snapshot := m.Prober.Snapshot() // after Decided, so that final results have all verdicts
-	hasChanged := snapshot != m.sent || m.isFinal != wasFinal
+	hasChanged := snapshot != m.sent || m.isFinal != wasFinal || m.holds.isAnyOpen()
 	if hasChanged && !m.lastScan.IsZero() {
 		m.sent = snapshot
-		m.replica.SetGateways(snapshot.States(), !m.isFinal)
+		m.replica.SetGateways(m.holds.addTo(snapshot, now), !m.isFinal)
 	}
 }

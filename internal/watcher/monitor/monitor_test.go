@@ -50,6 +50,13 @@ func (b *board) Ready() bool {
 
 func (b *board) Heard(string) (time.Time, bool) { return time.Now(), !b.hearsNothing }
 
+func (b *board) View() *discovery.Viewer { return &discovery.Viewer{Cluster: "west"} }
+
+func (b *board) Gateways() *discovery.GatewayStates {
+	states, _ := b.now()
+	return states
+}
+
 func (b *board) setReady() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

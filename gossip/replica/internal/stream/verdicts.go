@@ -48,6 +48,11 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, room int) *wire.ClusterVerdict 
 			w.Failures = append(w.Failures, failure)
 		}
 	}
+	for service := range v.Held {
+		if fits(len(service)) {
+			w.Held = append(w.Held, service)
+		}
+	}
 	for _, listed := range encodeListed(v.DownOnlyFor) {
 		if fits(proto.Size(listed)) {
 			w.DownOnlyFor = append(w.DownOnlyFor, listed)
@@ -74,7 +79,7 @@ func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 		Endpoints: decodeState(w.GetEndpoints()), Gossip: decodeState(w.GetGossip()), Cluster: decodeState(w.GetCluster()),
 		IsPartial: w.GetPartial(), IsFirstRound: w.GetFirstRound(),
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{}, Failures: map[pathhealth.Port]bool{},
-		DownOnlyFor: map[netip.Addr]pathhealth.Listers{},
+		DownOnlyFor: map[netip.Addr]pathhealth.Listers{}, Held: map[string]bool{},
 	}
 	for _, p := range w.GetPaths() {
 		verdict := pathhealth.PathVerdict{State: decodeState(p.GetState())}
@@ -91,6 +96,9 @@ func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 		}
 	}
 
+	for _, service := range w.GetHeld() {
+		v.Held[service] = true
+	}
 	for _, listed := range w.GetDownOnlyFor() {
 		for _, addr := range decodeAddrs(listed.GetAddresses()) {
 			v.DownOnlyFor[addr] = pathhealth.Listers(listed.GetNamespaces())
@@ -167,6 +175,7 @@ func knownFailures(g *discovery.GatewayStates) map[string]*pathhealth.ClusterVer
 			}
 		}
 
+		kept.Held = nil // only the watcher that holds a service could release it
 		kept.Failures, kept.Inherited, kept.IsFirstRound = nil, failures, false
 		if len(failures) > 0 || kept.IsAnyDown() {
 			all[cluster] = &kept

@@ -25,6 +25,7 @@ func lostEast() *discovery.GatewayStates {
 		Cluster: pathhealth.Down, Endpoints: pathhealth.Silent, Gossip: pathhealth.Up, IsPartial: true,
 		Failures:    map[pathhealth.Port]bool{portOf(deadAddress): true},
 		DownOnlyFor: map[netip.Addr]pathhealth.Listers{deadAddress.Addr(): "bank,shop"},
+		Held:        map[string]bool{"db.shop": true},
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{
 			{Kind: 2}:             {State: pathhealth.Down, Lost: pathhealth.Scope{All: true}},
 			{Kind: 3, IPv6: true}: {State: pathhealth.Down, Lost: pathhealth.Scope{Owner: "shop"}},
@@ -55,6 +56,7 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 				require.Equal(t, tt.wantKept, got.Verdicts["east"].IsAnyDown())
 				if tt.wantKept {
 					require.True(t, got.Verdicts["east"].Spares("voice", deadAddress.Addr()), "the failure stays that of its listers")
+					require.Empty(t, got.Verdicts["east"].Held)
 				}
 			}
 		})

@@ -1,0 +1,154 @@
+// Package hold keeps a single writer where it is during a fault that it shares with its standby, such as the loss of the
+// clients' uplink. The checks of two clusters run at different times, so such a fault would move the clients to the one
+// that is checked later, and its end to the one that is checked sooner.
+//
+// An export that fails is therefore "held": it keeps its place among the exports until proof.go shows that the fault is its
+// own. From then on it stays out until it passes, whatever happens to the others.
+//
+// The watcher runs a [Keeper] on each new result, and streams the held services with the verdict about each cluster. Package
+// route turns that into Health.KeepsClients. This package has no clock, goroutine or logger.
+package hold
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+)
+
+// Checks is what a Keeper needs of the prober.
+type Checks interface {
+	Histories(cluster string) pathhealth.Histories
+	Hasten(cluster string, ports map[pathhealth.Port]bool)
+}
+
+// Keeper remembers which failed exports have left. It is not safe for concurrent use.
+type Keeper struct {
+	Checks Checks
+	faults map[exportKey]fault
+}
+
+type exportKey struct {
+	service discovery.Key
+	cluster string
+}
+
+// fault is what is known of an export that fails.
+type fault struct {
+	since time.Time
+	// proven is the severity up to which the fault is the export's own. It is held while it fails worse.
+	proven severity
+	isHeld bool
+}
+
+// severity counts the closed ports and the failed IP family of an export, or else is total.
+type severity int
+
+const total severity = math.MaxInt
+
+func severityOf(r *route.Route) severity {
+	if r.IsDown() || r.Health.Cause == pathhealth.MainPortsFailed {
+		return total
+	}
+	s := severity(len(r.Closed))
+	if r.HasFailedFamily {
+		s++
+	}
+	return s
+}
+
+// Update judges the exports of some single writers again, and forgets all others. view has the new results, without holds.
+func (k *Keeper) Update(view *route.View, table *discovery.Table, services []discovery.Key, now time.Time) {
+	earlier := k.faults
+	k.faults = map[exportKey]fault{}
+	k.judge(view, table, services, earlier, now)
+}
+
+// Retry looks again for the proofs that are missing. It costs less than Update, and will do while no result has changed.
+func (k *Keeper) Retry(view *route.View, table *discovery.Table, now time.Time) {
+	var services []discovery.Key
+	for key, f := range k.faults {
+		if f.isHeld {
+			services = append(services, key.service)
+		}
+	}
+	slices.Sort(services)
+	services = slices.Compact(services)
+
+	earlier := maps.Clone(k.faults)
+	maps.DeleteFunc(k.faults, func(key exportKey, _ fault) bool {
+		_, isRetried := slices.BinarySearch(services, key.service)
+		return isRetried
+	})
+	k.judge(view, table, services, earlier, now)
+}
+
+func (k *Keeper) judge(view *route.View, table *discovery.Table, services []discovery.Key, earlier map[exportKey]fault, now time.Time) {
+	p := newProver(k.Checks, view)
+	var routes []route.Route
+	table.Visit(services, func(e *discovery.Entry) bool {
+		if !route.MayHaveOneWriter(e) {
+			return true
+		}
+
+		routes = view.Resolve(routes[:0], e)
+		for i := range routes {
+			severity := severityOf(&routes[i])
+			if severity == 0 {
+				continue
+			}
+
+			key := exportKey{e.Key, routes[i].Cluster}
+			f, isKnown := earlier[key]
+			if !isKnown {
+				f.since = now
+			}
+			isOwn := severity <= f.proven || p.isOwnFault(export{e.Candidates[i], &routes[i]}, standbysOf(e, routes), f)
+			if isOwn {
+				f.proven = severity
+			}
+			f.isHeld = !isOwn
+			k.faults[key] = f
+		}
+		return true
+	})
+	p.hasten()
+}
+
+// export is one with its route.
+type export struct {
+	discovery.Candidate
+	route *route.Route
+}
+
+// standbysOf returns the exports that could take the clients of a failed one. If that has lost only some ports or an IP family,
+// it is among them: its other ports show as well as any that the clients' network works.
+func standbysOf(e *discovery.Entry, routes []route.Route) (standbys []export) {
+	for i := range routes {
+		r := &routes[i]
+		hasEndpoints := r.Ready > 0 || r.Holds
+		if hasEndpoints && r.Reach.OK() && severityOf(r) < total {
+			standbys = append(standbys, export{e.Candidates[i], r})
+		}
+	}
+	return standbys
+}
+
+// Held returns the held services of each cluster, as pathhealth.ClusterVerdict has them.
+func (k *Keeper) Held() map[string]map[string]bool {
+	all := map[string]map[string]bool{}
+	for key, f := range k.faults {
+		if !f.isHeld {
+			continue
+		}
+		if all[key.cluster] == nil {
+			all[key.cluster] = map[string]bool{}
+		}
+		all[key.cluster][string(key.service)] = true
+	}
+	return all
+}
