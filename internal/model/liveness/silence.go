@@ -68,43 +68,45 @@ func (f Freshness) String() string { return cmp.Or(freshnessNames[f], "fresh") }
 // Judge returns the freshness of all remote clusters. silences holds the age of each cluster's last heartbeat, by a
 // monotonic clock, excluding retired clusters.
 //
-// isCutOff reports that more than half of the clusters fell silent together. These clusters are frozen, and so are
-// those that fell silent later. Clusters that were silent long before stay silent and are not counted. In a set of two
+// isCutOff reports that more than half of the clusters fell silent together. Only these are frozen. Clusters that were
+// silent long before are not counted, so those that outlive a cut-off are later judged among themselves. In a set of two
 // clusters, the other one is more than half, so two clusters never demote each other.
 func Judge(silences []time.Duration) (states []Freshness, isCutOff bool) {
-	cutOffFor := findCutOff(silences)
+	isFrozen := findCutOffs(silences)
 
 	states = make([]Freshness, len(silences))
 	for i, silence := range silences {
 		switch {
-		case !IsSilent(silence):
-			states[i] = Fresh
-		case silence <= cutOffFor:
+		case isFrozen[silence]:
 			states[i] = Frozen
-		default:
+		case IsSilent(silence):
 			states[i] = Silent
 		}
 	}
-	return states, cutOffFor > 0
+	return states, len(isFrozen) > 0
 }
 
-// findCutOff returns how long ago more than half of the clusters began to fall silent together, or 0 if they did not.
-func findCutOff(silences []time.Duration) time.Duration {
+// findCutOffs returns the silences of the clusters that fell silent together with most others. Any silence may be the
+// first of a cut-off, even within another one: a partition may begin just after some clusters were deleted.
+func findCutOffs(silences []time.Duration) map[time.Duration]bool {
 	silent := slices.DeleteFunc(slices.Clone(silences), func(silence time.Duration) bool { return !IsSilent(silence) })
 	slices.SortFunc(silent, func(a, b time.Duration) int { return cmp.Compare(b, a) }) // the longest first
 
+	isFrozen := map[time.Duration]bool{}
+	end := 0       // silent[i:end] fell silent together
+	cutOffEnd := 0 // the end of the last such group that was a majority
 	for i, start := range silent {
-		together := 0
-		for _, silence := range silent[i:] {
-			if start-silence <= Together {
-				together++
-			}
+		for end < len(silent) && start-silent[end] <= Together {
+			end++
 		}
 
 		remaining := len(silences) - i // without those that were silent already
-		if 2*together > remaining {
-			return start
+		if 2*(end-i) > remaining {
+			cutOffEnd = end
+		}
+		if i < cutOffEnd {
+			isFrozen[start] = true
 		}
 	}
-	return 0
+	return isFrozen
 }

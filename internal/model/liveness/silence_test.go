@@ -55,7 +55,13 @@ func TestJudgeFreshness(t *testing.T) {
 		{"the only other one", []time.Duration{h}, "z", true},
 		{"long gone ones count no more", []time.Duration{9 * h, 8 * h, 40 * s, 50 * s, 60 * s}, "sszzz", true},
 		{"long gone ones don't make a majority", []time.Duration{9 * h, 8 * h, 40 * s, 0, 0}, "sssff", false},
-		{"what turns silent later is frozen too", []time.Duration{h, h, h, 40 * s, 0}, "zzzzf", true},
+		{"what turns silent five minutes later is frozen too", []time.Duration{h, h, h, 55 * m, 0}, "zzzzf", true},
+		{"what was still heard after that is judged as usual", []time.Duration{h, h, h, 55*m - 1, 0}, "zzzsf", true},
+		{"what was silent just before is not frozen", []time.Duration{h + 1, 55 * m, 55 * m, 0}, "szzf", true},
+		{"most of the rest can be cut off later", []time.Duration{h, h, h, h, m, m, 0}, "zzzzzzf", true},
+		{"a loss between two cut-offs belongs to neither", []time.Duration{h, h, h, h, 30 * m, m, m}, "zzzzszz", true},
+		{"a partition soon after a loss covers its last cluster", []time.Duration{h, 56 * m, 56 * m, 53 * m, 0}, "zzzzf", true},
+		{"a later loss alone does not prolong a cut-off", []time.Duration{h, h, h, h, 56 * m, 53 * m, 0, 0, 0}, "zzzzzsfff", true},
 		{"half is not more than half", []time.Duration{m, m, 0, 0}, "ssff", false},
 	}
 	for _, tc := range tests {

@@ -44,17 +44,18 @@ type Input struct {
 
 // State is the result of one update. It is immutable. A nil State calls every cluster fresh.
 type State struct {
-	clusters      map[string]cluster
-	isCutOff      bool
-	reconnectedAt time.Time // when the last cut-off ended
+	clusters map[string]cluster
+	isCutOff bool
 }
 
 // cluster is what a tracker remembers of one remote cluster.
 type cluster struct {
-	incarnation discovery.Incarnation
-	appearedAt  time.Time // since when it is in the table without any heartbeat; zero once one has arrived
-	freshness   Freshness
-	heartbeat   pathhealth.Heartbeat
+	incarnation   discovery.Incarnation
+	appearedAt    time.Time // since when it is in the table without any heartbeat; zero once one has arrived
+	isInCutOff    bool      // it fell silent together with most others, which are still silent
+	cutOffEndedAt time.Time // when its last cut-off ended without it
+	freshness     Freshness
+	heartbeat     pathhealth.Heartbeat
 }
 
 // State returns the latest state. The pointer stays the same until the state changes.
@@ -68,8 +69,8 @@ func (t *Tracker) Update(in Input) {
 	}
 
 	remotes := last.recall(in)
-	next := State{clusters: make(map[string]cluster, len(remotes)), reconnectedAt: last.reconnectedAt}
-	next.judgeFreshness(remotes, last.isCutOff, in.Now)
+	next := State{clusters: make(map[string]cluster, len(remotes))}
+	next.judgeFreshness(remotes, in.Now)
 	if !in.ReadySince.IsZero() {
 		judgeHeartbeats(remotes, in)
 	}
@@ -77,8 +78,8 @@ func (t *Tracker) Update(in Input) {
 		next.clusters[r.name] = r.cluster
 	}
 
-	// reconnectedAt changes only with the cut-off.
-	if next.isCutOff != last.isCutOff || !maps.Equal(next.clusters, last.clusters) {
+	// isCutOff follows from the clusters.
+	if !maps.Equal(next.clusters, last.clusters) {
 		t.state.Store(&next)
 	}
 }
@@ -117,7 +118,7 @@ func (s *State) recall(in Input) []remote {
 }
 
 // judgeFreshness decides whether the local cluster is cut off, and which remote ones are silent or frozen.
-func (s *State) judgeFreshness(remotes []remote, wasCutOff bool, now time.Time) {
+func (s *State) judgeFreshness(remotes []remote, now time.Time) {
 	silences := make([]time.Duration, len(remotes))
 	silencesSoon := make([]time.Duration, len(remotes)) // unless a heartbeat arrives
 	for i, r := range remotes {
@@ -126,22 +127,24 @@ func (s *State) judgeFreshness(remotes []remote, wasCutOff bool, now time.Time) 
 	}
 	current, isCutOff := Judge(silences)
 	soon, _ := Judge(silencesSoon)
-
 	s.isCutOff = isCutOff
-	if wasCutOff && !isCutOff {
-		s.reconnectedAt = now
-	}
 
-	// A partition ends the heartbeats of some clusters earlier than others', and a reconnection brings some back
-	// later. Neither makes those clusters silent.
 	for i, freshness := range current {
-		previous := remotes[i].freshness
-		mayBeFirstLost := previous != Silent && soon[i] == Frozen
-		mayBeLastBack := previous == Frozen && now.Sub(s.reconnectedAt) < SilentAfter
+		// One cut-off may end while an earlier one goes on, so each cluster remembers the end of its own.
+		r := &remotes[i]
+		if r.isInCutOff && freshness == Silent {
+			r.cutOffEndedAt = now
+		}
+		r.isInCutOff = freshness == Frozen
+
+		// A partition ends the heartbeats of some clusters earlier than others', and a reconnection brings some back
+		// later. Neither makes those clusters silent.
+		mayBeFirstLost := r.freshness != Silent && soon[i] == Frozen
+		mayBeLastBack := now.Sub(r.cutOffEndedAt) < SilentAfter
 		if freshness == Silent && (mayBeFirstLost || mayBeLastBack) {
 			freshness = Frozen
 		}
-		remotes[i].freshness = freshness
+		r.freshness = freshness
 	}
 }
 

@@ -1,6 +1,7 @@
 package liveness_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ type history struct {
 	east, north, south outage
 	readyAt, resumedAt int
 	eastReplacedAt     int
+	deleted            int // further remote clusters, whose heartbeats ended an hour before the start
 }
 
 func (h history) inputAt(second int) liveness.Input {
@@ -47,6 +49,11 @@ func (h history) inputAt(second int) liveness.Input {
 	}
 
 	outages := map[string]outage{"east": h.east, "north": h.north, "south": h.south, "west": {never, forever}}
+	for i := range h.deleted {
+		name := fmt.Sprint("preview-", i)
+		in.Clusters = append(in.Clusters, &discovery.Cluster{Name: name})
+		outages[name] = outage{-3600, forever}
+	}
 	in.Heard = func(cluster string) (time.Time, bool) {
 		if o := outages[cluster]; second >= o.lastHeartbeat && second < o.nextHeartbeat {
 			return at(o.lastHeartbeat), o.lastHeartbeat != never
@@ -122,6 +129,16 @@ func TestFreshness(t *testing.T) {
 			"a cluster that fails just after a cut-off has not",
 			history{east: outage{75, forever}, north: outage{10, 90}, south: outage{10, 90}},
 			changes{105: silent},
+		},
+		{
+			"a cut-off does not cover a cluster that fails long after it began",
+			history{east: outage{10, forever}, deleted: 4},
+			changes{40: silent},
+		},
+		{
+			"a frozen cluster has its 30 s even if an earlier cut-off goes on",
+			history{east: outage{10, forever}, north: outage{10, 90}, deleted: 4},
+			changes{40: frozen, 120: silent},
 		},
 	}
 	for _, tt := range tests {
@@ -232,4 +249,15 @@ func TestStateChanges(t *testing.T) {
 	require.False(t, eastSilent.HasSameFreshness(allHeard))
 	require.False(t, eastSilent.HasSameFreshness(nil))
 	require.False(t, (*liveness.State)(nil).HasSameFreshness(eastSilent))
+}
+
+func TestStateStaysDuringCutOff(t *testing.T) {
+	h := history{east: outage{10, forever}, north: outage{10, forever}}
+	var tracker liveness.Tracker
+	tracker.Update(h.inputAt(40))
+	cutOff := tracker.State()
+	require.True(t, cutOff.IsCutOff())
+
+	tracker.Update(h.inputAt(41))
+	require.Same(t, cutOff, tracker.State())
 }
