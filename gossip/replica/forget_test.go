@@ -115,7 +115,7 @@ func TestUnreachableClusterIsForgotten(t *testing.T) {
 	})
 }
 
-func TestPartitionedClusterForgetsNothing(t *testing.T) {
+func TestIsolatedClusterForgetsNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
 	}
@@ -126,7 +126,7 @@ func TestPartitionedClusterForgetsNothing(t *testing.T) {
 		want    int // that are left
 	}{
 		{"all are silent", 4, 0, 4},
-		{"more than half", 5, 2, 5},
+		{"more than half", 5, 2, 2},
 		{"just half", 4, 2, 2},
 		{"one of three", 3, 2, 2},
 		{"the only other one", 1, 0, 1},

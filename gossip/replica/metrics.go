@@ -36,7 +36,7 @@ func newMetrics(r prometheus.Registerer, table *discovery.Table) *metrics {
 		held: gauge("isthmus_publisher_held_removals",
 			"Services and hosts that stay published after most disappeared at once, until the source confirms their removal."),
 		frozen: gauge("isthmus_replica_frozen",
-			"1 while the local cluster seems partitioned, because most remote clusters became unreachable together, and none is forgotten."),
+			"1 while the local cluster seems partitioned, because most remote clusters became unreachable together."),
 		incomplete: gauge("isthmus_replica_incomplete",
 			"1 while previously known clusters are missing from the table, so that unknown names get SERVFAIL instead of NXDOMAIN."),
 	}

@@ -1,7 +1,9 @@
 package store
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -26,10 +28,12 @@ type Sweeper struct {
 	Forget    func() time.Duration      // how long a cluster may be unreachable
 	GatewayUp func(cluster string) bool // reports whether one of its gateways is up
 	// Partitioned is a result of the last sweep: most remote clusters became unreachable at the same time, so it is
-	// probably the local cluster that is cut off.
+	// probably the local cluster that is cut off. It ends when enough of them are back, or the last is forgotten.
 	Partitioned bool
 
-	lastCACheck caCheck
+	frozen       map[string]time.Time // the last activity of each cluster that the cut-off covers, even if it has been dropped since
+	hearingSince time.Time            // since when each sweep has found a remote cluster that is not silent; zero if the last found none
+	lastCACheck  caCheck
 }
 
 // Dropped is a cluster that is gone.
@@ -79,28 +83,39 @@ func (w *Sweeper) Sweep() (gone []Dropped) {
 		gone = append(gone, Dropped{cluster, "silent"})
 	}
 	if w.Partitioned && !wasPartitioned {
-		w.Store.Log.Warn("most remote clusters became unreachable together: assuming a network partition and keeping their records")
+		w.Store.Log.Warn("most remote clusters became unreachable together: assuming a network partition")
 	}
 	return gone
 }
 
-// forgetUnreachable forgets the clusters that have been unreachable for too long. It forgets none while the local
-// cluster is the one that is cut off.
+// forgetUnreachable forgets the clusters that have been unreachable for too long. During a cut-off, the fault may be
+// local, so it needs more evidence: some remote cluster is heard, and nothing of the silent one replies.
 func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone []string) {
 	seen := w.measureReachability(now, forget)
 	wasPartitioned := w.Partitioned
-	_, w.Partitioned = liveness.Judge(seen.ages) // whether most remote clusters became unreachable together
+	w.Partitioned = w.judgeCutOff(seen, now)
+
+	// When a partition ends, the first cluster may be heard minutes before the last.
+	if seen.hearsRemote {
+		w.hearingSince = cmp.Or(w.hearingSince, now)
+	} else {
+		w.hearingSince = time.Time{}
+	}
+	isConnected := seen.hearsRemote && now.Sub(w.hearingSince) >= liveness.Together
 
 	switch {
 	case w.isOnlyRemoteDead(seen):
 		w.Partitioned = false
-	case w.Partitioned:
+	case w.Partitioned && !isConnected:
 		return nil
-	case wasPartitioned:
+	case wasPartitioned && !w.Partitioned:
 		return nil // the partition has just ended, and some clusters are seen again later than others
 	}
 
 	for _, cluster := range seen.expired {
+		if w.Partitioned && w.GatewayUp(cluster) {
+			continue
+		}
 		if w.Store.Forget(cluster, now.Add(-forget)) { // false if it was seen meanwhile
 			gone = append(gone, cluster)
 		}
@@ -109,16 +124,50 @@ func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone [
 	return gone
 }
 
-// reachability says how recently the clusters were seen.
-type reachability struct {
-	ages            []time.Duration // for each active remote cluster, the time since its last activity
-	expired         []string        // the remote clusters that have been unreachable for too long
-	seesLocalLeader bool            // the local cluster's heartbeats arrive
+// judgeCutOff reports whether a cluster in the table fell silent together with most others. Those that have been dropped
+// since still count. Otherwise the ones that reply would become a minority, and be forgotten next.
+func (w *Sweeper) judgeCutOff(seen reachability, now time.Time) (isCutOff bool) {
+	activity := maps.Clone(seen.activity)
+	for name, at := range w.frozen {
+		if w.Store.Head(name) == nil {
+			activity[name] = at
+		}
+	}
+
+	names := slices.Collect(maps.Keys(activity))
+	silences := make([]time.Duration, len(names))
+	for i, name := range names {
+		silences[i] = now.Sub(activity[name])
+	}
+	states, _ := liveness.Judge(silences)
+
+	w.frozen = map[string]time.Time{}
+	for i, name := range names {
+		if states[i] == liveness.Frozen {
+			w.frozen[name] = activity[name]
+			_, isInTable := seen.activity[name]
+			isCutOff = isCutOff || isInTable
+		}
+	}
+	if !isCutOff {
+		w.frozen = nil
+	}
+	return isCutOff
 }
 
-func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) (seen reachability) {
+// reachability says how recently the clusters were seen.
+type reachability struct {
+	activity        map[string]time.Time // the last one of each active remote cluster
+	expired         []string             // the remote clusters that have been unreachable for too long
+	hearsRemote     bool                 // some remote cluster is not silent
+	seesLocalLeader bool                 // the local cluster's heartbeats arrive
+}
+
+func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) reachability {
+	seen := reachability{activity: map[string]time.Time{}}
 	for name, c := range w.Store.clusters.Range {
-		age := now.Sub(c.lastActivity())
+		at := c.lastActivity()
+		age := now.Sub(at)
 		if w.Store.isLocal(name) {
 			seen.seesLocalLeader = !liveness.IsSilent(age)
 			continue
@@ -127,7 +176,8 @@ func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) (seen
 			continue
 		}
 
-		seen.ages = append(seen.ages, age)
+		seen.activity[name] = at
+		seen.hearsRemote = seen.hearsRemote || !liveness.IsSilent(age)
 		if age >= forget {
 			seen.expired = append(seen.expired, name)
 		}
@@ -139,7 +189,7 @@ func (w *Sweeper) measureReachability(now time.Time, forget time.Duration) (seen
 // counts as dead if the local watchers see each other and none of its gateways is up. Its names are unusable then, and
 // return with its next heartbeat.
 func (w *Sweeper) isOnlyRemoteDead(seen reachability) bool {
-	if len(seen.ages) != 1 || len(seen.expired) != 1 {
+	if len(seen.activity) != 1 || len(seen.expired) != 1 {
 		return false
 	}
 	return seen.seesLocalLeader && !w.GatewayUp(seen.expired[0])
