@@ -116,7 +116,7 @@ var threats = []struct{ claim, tests string }{
 	// A hostile cluster
 	{
 		"publish for another cluster, or roll its records back",
-		"TestAttacksByMembers TestReplays",
+		"TestAttacksByMembers TestReplays TestTwinEpochs",
 	},
 	{
 		"export outside the namespaces that import or invite --namespaces allows",

@@ -66,7 +66,7 @@ func (s *Store) verifyAndRegister(unverified *wire.Head, signed *wire.SignedHead
 
 // applyAnnouncement applies a verified head and its delta, which may be nil, to a locked cluster.
 func (s *Store) applyAnnouncement(c *cluster, current *state, h *part.Head, d *wire.Delta) (*part.Head, Outcome, error) {
-	if ok, err := s.shouldStore(current, h); !ok {
+	if ok, err := s.shouldStore(c, h); !ok {
 		return nil, Old, err
 	}
 
@@ -138,8 +138,12 @@ func (s *Store) isDuplicate(unverified *wire.Head) bool {
 
 // shouldStore reports whether a head should replace the stored head of a locked cluster. It returns an error if the
 // two contradict each other.
-func (s *Store) shouldStore(current *state, h *part.Head) (bool, error) {
+func (s *Store) shouldStore(c *cluster, h *part.Head) (bool, error) {
+	current := c.state.Load()
 	if err := s.checkConflict(current, h); err != nil {
+		if current.head != nil && areTwins(current.head.Head, h.Head) {
+			c.recordChallenge(h)
+		}
 		return false, err
 	}
 	if s.denies(h.Head) { // the rules may have changed before the cluster was locked

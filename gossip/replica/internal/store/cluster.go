@@ -24,6 +24,8 @@ type state struct {
 	// cluster.
 	forgotten *part.Head
 
+	challenge challenge // of a twin, until the head has reached its epoch
+
 	part      *part.Part      // all records that the cluster publishes
 	selection *part.Selection // the records that are in the table
 	memory    clusterMemory   // what the part and the selection take
@@ -45,6 +47,9 @@ func (st *state) setHead(h *part.Head) {
 	st.forgotten = nil
 	st.receivedAt = time.Now()
 	st.untrustedSince = time.Time{}
+	if h.Epoch >= st.challenge.epoch {
+		st.challenge = challenge{}
+	}
 }
 
 // updateState replaces the state. The caller holds the lock.

@@ -59,7 +59,7 @@ func (s *Store) Adopt(h *part.Head, p *part.Part) (Outcome, error) {
 	}
 	defer c.mu.Unlock()
 
-	if ok, err := s.shouldStore(c.state.Load(), h); !ok {
+	if ok, err := s.shouldStore(c, h); !ok {
 		return Old, err
 	}
 	s.commit(c, h, p)

@@ -17,12 +17,37 @@ import (
 // Epochs show which one that is. An epoch is a time in milliseconds, plus the huge RetireStep for each retirement of
 // the name. So two epochs tell both which came first by the clock, and whether a retirement lies between them.
 
+// challenge is a twin's claim to a name under a higher epoch than the stored head's. A cluster that is alive learns of it
+// (Exchange.introduceTwins), and answers with a still higher epoch. Recorded heartbeats of a dead cluster cannot do that.
+type challenge struct {
+	epoch uint64 // the highest that was claimed; 0 if there is no challenge
+	since time.Time
+}
+
+// isLost reports whether the cluster of the stored head has had enough time to answer.
+func (c challenge) isLost() bool { return c.epoch != 0 && liveness.IsSilent(time.Since(c.since)) }
+
+// recordChallenge notes that a twin's head was refused for a locked cluster.
+func (c *cluster) recordChallenge(h *part.Head) {
+	current := c.state.Load()
+	if h.Epoch <= max(current.head.Epoch, current.challenge.epoch) {
+		return
+	}
+
+	c.updateState(func(next *state) {
+		if next.challenge.epoch == 0 {
+			next.challenge.since = time.Now()
+		}
+		next.challenge.epoch = h.Epoch
+	})
+}
+
 // checkTwin refuses the head of a twin, unless it may replace the stored head, which is the other twin's.
 func checkTwin(current *state, h *part.Head) error {
 	stored, incoming := TenureOf(current.head.Head), TenureOf(h.Head)
 
-	// Only the age of the stored head shows whether its cluster is alive: both twins renew cluster.lastSeen.
-	isStoredUnreachable := liveness.IsSilent(time.Since(current.receivedAt))
+	// cluster.lastSeen does not show whether the stored head's cluster is alive, because both twins renew it.
+	isStoredUnreachable := liveness.IsSilent(time.Since(current.receivedAt)) || current.challenge.isLost()
 	isEitherRetired := current.head.Retired || h.Retired
 	mayReplace := isStoredUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
 	if mayReplace && h.Epoch > current.head.Epoch {
