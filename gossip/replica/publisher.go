@@ -2,10 +2,14 @@ package replica
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/publisher"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/twincheck"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
@@ -18,8 +22,24 @@ func (r *Replica) NewPublisher() *Publisher {
 	return &Publisher{publisher.New(publisher.Config{
 		Store: r.store, Name: r.name, Published: r.metrics.published, Held: r.metrics.held,
 		Announce: r.exchange.Push, Members: r.stream.SetMembers, WaitCopied: r.WaitToPublish,
-		Omitted: func(found []finding.Finding) { r.omitted.Store(&found) },
+		Omitted:   func(found []finding.Finding) { r.omitted.Store(&found) },
+		TwinCheck: r.twinCheck(),
 	})}
+}
+
+// twinCheck returns how the publisher checks a cluster with the same name and uid, or nil if it cannot.
+func (r *Replica) twinCheck() *publisher.TwinCheck {
+	if r.config.DialGateway == nil {
+		return nil
+	}
+
+	checker := twincheck.Checker{Cluster: r.cluster, Dial: r.config.DialGateway, Resolve: net.DefaultResolver.LookupNetIP}
+	return &publisher.TwinCheck{
+		Accepts: checker.Accepts,
+		Fetch: func(ctx context.Context, attempt int, base *part.Part) (*part.Head, *part.Part, error) {
+			return r.exchange.Fetch(ctx, pull.Attempt{Cluster: r.cluster, Number: attempt}, base)
+		},
+	}
 }
 
 // ConfirmWith sets the source that confirms the removal of most services at once. It confirms that of hosts too if it has the method
@@ -47,7 +67,7 @@ func (p *Publisher) Update(u discovery.Update) { p.publisher.Update(u) }
 // HideEndpoints replaces the list of drained services, for remote clusters whose version does not support draining.
 func (p *Publisher) HideEndpoints(services []discovery.Key) { p.publisher.HideEndpoints(services) }
 
-// Run sends heartbeats until ctx ends, whenever the latest version is this watcher's.
+// Run sends heartbeats until ctx ends, whenever the latest version is this watcher's. It also uses Config.DialGateway.
 func (p *Publisher) Run(ctx context.Context) error { return p.publisher.Run(ctx) }
 
 // Lead takes a new epoch and publishes until ctx ends. Call it while this watcher is the leader.

@@ -76,6 +76,9 @@ type Config struct {
 	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
 	// TunnelProblem returns why a remote cluster's tunnel fails all its health checks, or "". Setting it enables Unreachable.
 	TunnelProblem func(cluster string) string
+	// DialGateway opens a TCP connection, which is closed at once. A cluster that waits for its name uses it to check whether the
+	// one that has the name still serves. Nil: only heartbeats show that.
+	DialGateway func(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
 	// IsNeeded may be nil. While it reports true, Run continues after the local cluster's retirement, and nothing is published.
 	// With it, the table keeps the last local records, so that no reader finds them gone before Retired says why.
 	IsNeeded func() bool

@@ -6,6 +6,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 // initGossip creates the replica, which holds the records of all clusters, its publisher, and the gossip pool that
@@ -69,6 +70,7 @@ func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 		UIDLost:     lostUIDRemedy(c),
 		File:        c.File(),
 		Passed:      postponeChecks,
+		DialGateway: dial.HalfOpen,
 		Logger:      w.log,
 		Registerer:  w.metrics,
 

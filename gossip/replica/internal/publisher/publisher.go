@@ -46,6 +46,8 @@ type Config struct {
 	// WaitCopied waits until the local cluster's part has been copied from peers, or ctx ends. It is
 	// Replica.WaitToPublish.
 	WaitCopied func(ctx context.Context)
+	// TwinCheck may be nil. Then only its heartbeats show that a twin is alive.
+	TwinCheck *TwinCheck
 }
 
 // Publisher turns a source's updates into signed versions of the local cluster's part. Every watcher has one, but only
@@ -115,11 +117,14 @@ func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) { p.apiDownFor
 
 // Run sends a heartbeat 10 s after the last announcement if this watcher published last, even if it is no longer the
 // leader: no Lease can be renewed while the API server is down, and remote clusters must not consider this one dead.
-// It also reports what the budget omits.
+// It also reports what the budget omits, and checks a twin that has the name.
 func (p *Publisher) Run(ctx context.Context) error {
-	var reporting sync.WaitGroup
-	defer reporting.Wait()
-	reporting.Go(func() { p.reportOmissions(ctx) })
+	var background sync.WaitGroup
+	defer background.Wait()
+	background.Go(func() { p.reportOmissions(ctx) })
+	if p.config.TwinCheck != nil {
+		background.Go(func() { p.checkTwin(ctx) })
+	}
 
 	p.sendHeartbeats(ctx)
 	return nil

@@ -1,0 +1,240 @@
+// Package twincheck tells whether the cluster that holds the local cluster's name still accepts connections.
+//
+// A twin declares the same name and uid as that holder, and waits to take over. Its table cannot have the holder's records, so
+// the usual health checks do not cover them. This package gets the records of both clusters from the publisher, and keeps no state.
+// The holder may publish any address, so what is dialled is filtered and bounded as for health checks.
+package twincheck
+
+import (
+	"context"
+	"iter"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
+)
+
+const (
+	// maxTargets bounds the lookups and the connections of one check. One accepted connection is enough, so a sample will do.
+	maxTargets = 64
+	// maxPorts is how many of them go to one host, as for health checks.
+	maxPorts = discovery.MaxPortChecks
+	// timeout bounds the lookups, and then the connections. It allows for a lost SYN.
+	timeout = 3 * time.Second
+)
+
+// Checker connects to the gateways and the tunnel of a name's holder.
+type Checker struct {
+	Cluster string // the name of both clusters
+	Dial    func(context.Context, netip.AddrPort) (net.Conn, error)
+	Resolve lookup.Func
+}
+
+// Accepts reports whether the holder accepts a connection at an address that the local cluster does not have too.
+func (c Checker) Accepts(ctx context.Context, holder, local iter.Seq[part.Item]) bool {
+	theirs, ours := decode(c.Cluster, holder), decode(c.Cluster, local)
+	if theirs.cluster == nil || ours.cluster == nil {
+		return false
+	}
+
+	// Resolved addresses pass the same filter and the same limits, because many names may point to one address.
+	isAllowed := ours.filter()
+	named := sample(theirs.targets(), isAllowed)
+	resolved := sample(slices.Values(c.resolveAll(ctx, named)), isAllowed)
+	return c.dialAny(ctx, resolved)
+}
+
+// host is an IP address or a host name.
+type host struct {
+	addr netip.Addr
+	name string
+}
+
+func hostsOf(g *discovery.Gateway) (all []host) {
+	if g.Hostname != "" {
+		return []host{{name: g.Hostname}}
+	}
+	for _, addr := range g.Addresses {
+		all = append(all, host{addr: addr.Unmap()})
+	}
+	return all
+}
+
+// canonical returns one value for all IPv6 forms of an IPv4 address.
+func (h host) canonical() host { return host{addr: discovery.Destination(h.addr), name: h.name} }
+
+type target struct {
+	host
+	port uint16
+}
+
+// sample returns the first distinct targets that are allowed, within the limits.
+func sample(targets iter.Seq[target], isAllowed func(host) bool) (chosen []target) {
+	ports := map[host]int{}
+	for t := range targets {
+		if !isAllowed(t.host) || ports[t.canonical()] == maxPorts || slices.Contains(chosen, t) {
+			continue
+		}
+
+		ports[t.canonical()]++
+		chosen = append(chosen, t)
+		if len(chosen) == maxTargets {
+			break
+		}
+	}
+	return chosen
+}
+
+// resolveAll replaces each host name by its addresses.
+func (c Checker) resolveAll(ctx context.Context, targets []target) []target {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	resolved := make([][]target, len(targets))
+	var lookups sync.WaitGroup
+	for i, t := range targets {
+		if t.name == "" {
+			resolved[i] = []target{t}
+			continue
+		}
+		lookups.Go(func() {
+			addrs, _ := lookup.Absolute(ctx, c.Resolve, t.name) // a name without addresses accepts nothing
+			for _, addr := range addrs {
+				resolved[i] = append(resolved[i], target{host{addr: addr.Unmap()}, t.port})
+			}
+		})
+	}
+	lookups.Wait()
+	return slices.Concat(resolved...)
+}
+
+// dialAny reports whether any target accepts. A refusal does not count, because routers and firewalls refuse for the dead too.
+func (c Checker) dialAny(ctx context.Context, targets []target) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	var hasAccepted atomic.Bool
+	var dials sync.WaitGroup
+	for _, t := range targets {
+		dials.Go(func() {
+			if conn, err := c.Dial(ctx, netip.AddrPortFrom(t.addr, t.port)); err == nil {
+				_ = conn.Close() // nothing was sent
+				hasAccepted.Store(true)
+				cancel()
+			}
+		})
+	}
+	dials.Wait()
+	return hasAccepted.Load()
+}
+
+// records are the valid records of one cluster.
+type records struct {
+	cluster  *discovery.Cluster // nil if it is missing or invalid
+	services []*discovery.Service
+}
+
+func decode(name string, items iter.Seq[part.Item]) (r records) {
+	for it := range items {
+		if key, isService := part.ParseServiceKey(it.Key); isService {
+			if s, err := part.DecodeService(key, it.Value); err == nil {
+				r.services = append(r.services, s)
+			}
+		} else if it.Key == part.ClusterKey {
+			if c, err := part.DecodeCluster(name, it.Value); err == nil {
+				r.cluster = c
+			}
+		}
+	}
+	return r
+}
+
+// filter returns which hosts the cluster may dial to learn about its twin: those that are safe, and not its own.
+func (r records) filter() func(host) bool {
+	isOwn := map[host]bool{}
+	add := func(gateways []discovery.Gateway) {
+		for i := range gateways {
+			for _, h := range hostsOf(&gateways[i]) {
+				isOwn[h.canonical()] = true
+			}
+		}
+	}
+
+	add(r.cluster.Tunnel)
+	for _, set := range r.cluster.GatewaySets {
+		add(set.Gateways)
+	}
+	for _, s := range r.services {
+		add(s.Gateways)
+	}
+
+	isFit := discovery.FitFrom(r.cluster)
+	return func(h host) bool { return !isOwn[h.canonical()] && (h.name != "" || isFit(h.addr)) }
+}
+
+// targets yields the TCP ports that show the cluster to be alive. Annotations come last, so that a tenant cannot displace the others.
+func (r records) targets() iter.Seq[target] {
+	return func(yield func(target) bool) {
+		for _, use := range r.gatewayUses() {
+			for t := range use.targets {
+				if !yield(t) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// gatewayUse is a list of gateways, and the service whose ports they forward. Without one, only a gateway's own port is known.
+type gatewayUse struct {
+	gateways []discovery.Gateway
+	service  *discovery.Service
+}
+
+func (r records) gatewayUses() []gatewayUse {
+	var assigned, annotated []gatewayUse
+	if !r.cluster.Private() { // or its tunnel has no address
+		assigned = append(assigned, gatewayUse{gateways: r.cluster.Tunnel})
+	}
+	for _, set := range r.cluster.GatewaySets {
+		assigned = append(assigned, gatewayUse{gateways: set.Gateways})
+	}
+
+	isStatic := func(g discovery.Gateway) bool { return g.Kind == discovery.GatewayStatic }
+	for _, s := range r.services {
+		use := gatewayUse{r.cluster.GatewaysFor(s), s}
+		isAnnotated := slices.ContainsFunc(s.Gateways, isStatic)
+		switch {
+		case s.Tunnel || s.Ready() == 0: // the tunnel is listed already, and many gateways close a port without endpoints
+		case isAnnotated && s.Kind == discovery.KindExternal: // these are its servers, which outlive the cluster
+		case isAnnotated:
+			annotated = append(annotated, use)
+		default:
+			assigned = append(assigned, use)
+		}
+	}
+	return append(assigned, annotated...)
+}
+
+// targets yields the ports that health checks would connect to.
+func (u gatewayUse) targets(yield func(target) bool) {
+	for i := range u.gateways {
+		g := &u.gateways[i]
+		for _, check := range g.PortChecks(nil, u.service) {
+			if check.Port == 0 || g.Check == discovery.CheckNone {
+				continue
+			}
+			for _, h := range hostsOf(g) {
+				if !yield(target{h, check.Port}) {
+					return
+				}
+			}
+		}
+	}
+}
