@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"sync"
 
@@ -23,6 +24,8 @@ type Cluster struct {
 	epochs   epochs
 	access   replica.AccessStore // nil: none
 	leader   int                 // index in Watchers
+
+	dialGateway func(context.Context, netip.AddrPort) (net.Conn, error) // nil: the cluster reaches no gateways
 
 	ready []uint32 // by service; written by the load's goroutine only
 }

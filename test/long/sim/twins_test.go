@@ -93,8 +93,8 @@ func startTwins(t *testing.T, seed uint64) *twins {
 	return s
 }
 
-// restart replaces all watchers of a twin at once.
-func (s *twins) restart(c *Cluster) {
+// stop kills all watchers of a cluster.
+func (s *twins) stop(c *Cluster) {
 	for _, w := range c.Watchers {
 		s.Net.Unplug(w.Port)
 		w.stop()
@@ -102,8 +102,12 @@ func (s *twins) restart(c *Cluster) {
 			w.depose()
 		}
 	}
-
 	c.Watchers = nil
+}
+
+// restart replaces all watchers of a cluster at once.
+func (s *twins) restart(c *Cluster) {
+	s.stop(c)
 	for k := range deployedWatchers {
 		w, err := s.newWatcher(c, k)
 		require.NoError(s.t, err)

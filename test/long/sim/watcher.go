@@ -40,9 +40,10 @@ func (s *Clusterset) newWatcher(c *Cluster, k int) (*Watcher, error) {
 	var err error
 	w.replica, err = replica.New(replica.Config{
 		Member: name, Identity: c.identity, Table: w.Table, ExpectPeers: true,
-		Viewer: discovery.Viewer{Cluster: c.Name, Locality: c.record.Locality},
-		Dial:   w.Port.DialPull,
-		Relay:  c.index < len(s.relays), Via: via,
+		Viewer:      discovery.Viewer{Cluster: c.Name, Locality: c.record.Locality},
+		Dial:        w.Port.DialPull,
+		DialGateway: c.dialGateway,
+		Relay:       c.index < len(s.relays), Via: via,
 		DialRelay: func(ctx context.Context, cluster string) (net.Conn, error) { // as a load balancer does
 			relay := slices.Index(s.relays, cluster)
 			return w.Port.DialPull(ctx, replica.Peer{Addr: address(relay, rand.IntN(len(s.Clusters[relay].Watchers)))})
