@@ -42,6 +42,11 @@ var alerting = map[string][2]string{
 		`isthmus_probe_targets{purpose="gateway",status="down",cluster="west",exported_cluster="east",peer="east",pod="a"} 2x40`,
 		"{severity: warning, purpose: gateway, status: down, cluster: west, peer: east}",
 	},
+	"IsthmusPodsStopped": {
+		`isthmus_shared_network_stopped_namespaces{peer="east",pod="a"} 3x40` + "\n" +
+			`isthmus_shared_network_stopped_namespaces{peer="east",pod="b"} 2x40`,
+		"{severity: critical, peer: east}",
+	},
 	"IsthmusClusterDropped":     {`isthmus_replica_dropped_total{reason="silent"} 0x15 1x40`, "{severity: warning, reason: silent}"},
 	"IsthmusServiceUnreachable": {`isthmus_kube_problem_services 1x40`, "{severity: warning}"},
 	"IsthmusAgentDown":          {`up{job="isthmus-dns",pod="a"} 0x40`, "{severity: warning, job: isthmus-dns, pod: a}"},

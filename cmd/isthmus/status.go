@@ -117,6 +117,10 @@ func statusTable(w io.Writer, s api.Status) {
 	statusConfig(w, s.Config)
 	_, _ = fmt.Fprintln(w)
 	head := []string{"CLUSTER", "LOCALITY", "NETWORK", "EPOCH.SEQ", "LAST SEEN", "SERVICES", "GATEWAYS", "RTT", "WATCHERS"}
+	isAnyImpaired := slices.ContainsFunc(s.Clusters, func(c api.Cluster) bool { return c.Reason != "" })
+	if isAnyImpaired {
+		head = append(head, "STATE")
+	}
 	versions := versionsDiffer(s.Clusters)
 	if versions {
 		head = append(head, "VERSION")
@@ -138,6 +142,9 @@ func statusTable(w io.Writer, s api.Status) {
 		cells := []string{
 			name, c.Locality, c.Network, fmt.Sprintf("%d.%d", c.Epoch, c.Seq), formatLastSeen(c),
 			strconv.Itoa(c.Services), gatewaysUp(c), formatRTT(c), strconv.Itoa(watchers[c.Name]),
+		}
+		if isAnyImpaired {
+			cells = append(cells, c.State)
 		}
 		if versions {
 			cells = append(cells, versionOf(c))

@@ -31,6 +31,19 @@ func TestStatusOfDenied(t *testing.T) {
 	require.Regexp(t, `(?m)^central +- +- +- +- +- +- +- +2$`, out.String())
 }
 
+func TestStatusShowsStatesIfAClusterIsNotUp(t *testing.T) {
+	table := func(east api.Cluster) string {
+		var out bytes.Buffer
+		s := api.Status{Clusters: []api.Cluster{east, {Name: "west", State: api.Local}}}
+		require.NoError(t, printResult(&out, "table", s, func(w io.Writer) { statusTable(w, s) }))
+		return out.String()
+	}
+	require.NotContains(t, table(api.Cluster{Name: "east", State: api.Up}), "STATE")
+
+	got := table(api.Cluster{Name: "east", State: api.Unreachable, Reason: "all health checks fail"})
+	require.Regexp(t, `WATCHERS +STATE\neast .* unreachable\nwest .* local\n`, got)
+}
+
 func TestStatusOfGateways(t *testing.T) {
 	for want, c := range map[string]api.Cluster{
 		"3 -":                  {Gateways: 3},

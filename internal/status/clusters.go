@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
@@ -31,7 +30,8 @@ func (f *findings) checkHeartbeats() {
 		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
 		refusal, refused := findAbout(withCode(f.state.Transport, finding.CertificateRefused), c.Name)
 		dialing, dialFails := f.dialFailure(c.Name)
-		seemsAlive := slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name)
+		isMember := slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name })
+		seemsAlive := isMember && !f.state.failsAllChecks(c.Name)
 		switch {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
@@ -81,12 +81,7 @@ func (f *findings) checkRemoteAPIServers() {
 }
 
 func (f *findings) isUnreachable(cluster string) bool {
-	return liveness.IsUnreachable(f.state.Silent(cluster), func() bool { return f.failsAllChecks(cluster) })
-}
-
-func (f *findings) failsAllChecks(cluster string) bool {
-	checks := f.state.Checks.Usable(cluster)
-	return len(checks) > 0 && !slices.ContainsFunc(checks, func(r probe.Result) bool { return r.Status != probe.Down })
+	return liveness.IsUnreachable(f.state.Silent(cluster), func() bool { return f.state.failsAllChecks(cluster) })
 }
 
 // findAbout returns the first finding about a cluster.

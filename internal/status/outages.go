@@ -48,7 +48,7 @@ func (s *State) world() *impact.World {
 		}
 	}
 	for _, c := range *s.Table.Records() {
-		verdict, coverage := s.Checks.Verdict(c.Name)
+		verdict, coverage := s.verdictOf(c.Name)
 		if coverage.Down > 0 {
 			w.Troubled[c.Name] += coverage.Down
 		}

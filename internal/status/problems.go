@@ -160,7 +160,7 @@ func withCode(all []finding.Finding, code finding.Code) []finding.Finding {
 	return slices.DeleteFunc(slices.Clone(all), func(f finding.Finding) bool { return f.Code != code })
 }
 
-// summary returns the worst problem, or says that there is none.
+// summary returns the worst problem, or else the states of the clusters.
 func summary(s *api.Status) string {
 	switch n := len(slices.DeleteFunc(slices.Clone(s.Problems), func(p api.Problem) bool { return p.Consequence })); {
 	case n == 2:
@@ -172,7 +172,7 @@ func summary(s *api.Status) string {
 	case len(s.Clusters) == 1:
 		return "1 cluster, no remote clusters yet"
 	}
-	return fmt.Sprintf("%d clusters, all reachable", len(s.Clusters))
+	return fmt.Sprintf("%d clusters, %s", len(s.Clusters), summarizeStates(s.Clusters))
 }
 
 // checkCertificateExpired reports an expired certificate.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
@@ -29,6 +31,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 			s.handler.noteClients(&state.Tunnel)
 		}
 		s.handler.observed.Store(new(state.observations()))
+		s.handler.noteStoppedPods(state)
 
 		if began := time.Now(); began.After(nextScan) {
 			s.handler.scan(state)
@@ -60,5 +63,34 @@ func (h *handler) noteClients(r *collector.Snapshot) {
 		if t.From == h.about.Cluster && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
 			h.impact.NoteClient(discovery.Key(t.Service), t.To)
 		}
+	}
+}
+
+// noteStoppedPods updates the metric behind the problem PodsStopped. For a drained cluster that is only a note, and raises no alert.
+func (h *handler) noteStoppedPods(state State) {
+	stopped := map[string]int{}
+	for _, c := range *state.Table.Records() {
+		if n := len(state.coverage(c.Name).StoppedNamespaces); n > 0 && !c.Drained {
+			stopped[c.Name] = n
+		}
+	}
+	h.stopped.Store(&stopped)
+}
+
+var stoppedMetric = prometheus.NewDesc("isthmus_shared_network_stopped_namespaces",
+	"Namespaces of an undrained remote cluster whose sampled Pods have stopped together while its gossip works. Absent if there are none.",
+	[]string{"peer"}, nil)
+
+// Describe implements [prometheus.Collector].
+func (h *handler) Describe(to chan<- *prometheus.Desc) {
+	h.impact.Describe(to)
+	to <- stoppedMetric
+}
+
+// Collect implements [prometheus.Collector].
+func (h *handler) Collect(to chan<- prometheus.Metric) {
+	h.impact.Collect(to)
+	for cluster, n := range *h.stopped.Load() {
+		to <- prometheus.MustNewConstMetric(stoppedMetric, prometheus.GaugeValue, float64(n), cluster)
 	}
 }

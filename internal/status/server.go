@@ -51,6 +51,7 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	h := &handler{about: about, state: state, explain: explain, probing: make(chan struct{}, maxProbingRequests)}
 	h.plaintext.Store(&map[string]bool{})
 	h.observed.Store(&impact.Observations{})
+	h.stopped.Store(&map[string]int{})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", httpserver.RestrictBrowserHosts(about.Names, promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, // Prometheus's default scrape timeout
@@ -81,8 +82,8 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 // RestrictReports turns on security.restrictWatcherReports. It must precede Serve.
 func (s *Server) RestrictReports() { s.handler.isRestricted = true }
 
-// Collector returns the metric of unavailable services, which RunSampler keeps up to date.
-func (s *Server) Collector() prometheus.Collector { return &s.handler.impact }
+// Collector returns the metrics of unavailable services and stopped Pods, which RunSampler keeps up to date.
+func (s *Server) Collector() prometheus.Collector { return s.handler }
 
 // Observe is a serving.Observer with the reports of the local tunnel, which RunSampler keeps up to date.
 func (s *Server) Observe(q serving.Query, b serving.Backend) serving.Obstacle {
@@ -140,6 +141,8 @@ type handler struct {
 	// plaintext has the remote clusters with exports that bypass the tunnel.
 	plaintext atomic.Pointer[map[string]bool]
 	observed  atomic.Pointer[impact.Observations]
+	// stopped counts the namespaces whose Pods have stopped together, by remote cluster.
+	stopped atomic.Pointer[map[string]int]
 }
 
 // hidesClients reports whether a response must not name the namespaces, service accounts or Pods that the tunnel has seen.

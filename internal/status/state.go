@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
@@ -125,6 +126,8 @@ type State struct {
 
 	// impact is set by the server.
 	impact impact.Report
+	// fakeVerdict replaces Checks.Verdict in tests, so that they need not produce each verdict with a prober.
+	fakeVerdict func(cluster string) (*pathhealth.ClusterVerdict, pathhealth.Coverage)
 }
 
 // installation returns what the local cluster can do.

@@ -187,8 +187,11 @@ func TestStatus(t *testing.T) {
 	require.Equal(t, api.Status{
 		About: about, Leading: true, Ready: true, Config: testConfig,
 		Clusters: []api.Cluster{
-			{Name: "east", Epoch: 1, Seq: 1, Services: 1},
-			{Name: "west", UID: "u", Locality: "us-west1/us-west1-a", Epoch: 3, Seq: 7, AgeSeconds: age, Services: 2, Gateways: 1},
+			{Name: "east", Epoch: 1, Seq: 1, Services: 1, State: "unreachable", Reason: "no heartbeat for 1m0s"},
+			{
+				Name: "west", UID: "u", Locality: "us-west1/us-west1-a", Epoch: 3, Seq: 7, AgeSeconds: age, Services: 2, Gateways: 1,
+				State: "local",
+			},
 		},
 		Members: []api.Member{{Name: "w-0.west", Cluster: "west", Address: "192.0.2.1:7946", Self: true}},
 	}, got)

@@ -2,16 +2,13 @@ package status
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
-	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
@@ -30,14 +27,11 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 
 	service, cluster := r.FormValue("service"), r.FormValue("cluster")
 	t := api.Topology{
-		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []api.Node{},
+		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: state.describeNodes(h.about.Cluster),
 		StepSeconds: rates.Step.Seconds(), Unasked: latest.Unasked, Imports: state.importsOf(service),
 	}
-	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
-	for _, c := range state.Table.Clusters() {
-		n := state.describeNode(local, c.Cluster, c.Services)
-		n.Plaintext = n.Encrypted && service == "" && (*h.plaintext.Load())[n.Name]
-		t.Clusters = append(t.Clusters, n)
+	for i, n := range t.Clusters {
+		t.Clusters[i].Plaintext = n.Encrypted && service == "" && (*h.plaintext.Load())[n.Name]
 	}
 	ofService := func(name string) bool { return service == "" || name == service }
 	addTraffic(&t, latest, ofService, func(k rates.Key) bool {
@@ -54,45 +48,45 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, t)
 }
 
-func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node {
-	n := api.Node{
-		Name: c.Name, Locality: c.Locality.String(), Version: c.Version, Services: services, State: "up",
-		Drained: c.Drained, Private: c.Private(), Relay: c.Relay,
+// describeNodes returns all clusters, without their traffic.
+func (s *State) describeNodes(localName string) []api.Node {
+	local := discovery.FindCluster(*s.Table.Records(), localName)
+	uncheckable := s.Checks.Findings()
+
+	nodes := []api.Node{}
+	for _, c := range s.Table.Clusters() {
+		n := api.Node{
+			Name: c.Cluster.Name, Locality: c.Cluster.Locality.String(), Version: c.Cluster.Version, Services: c.Services,
+			State: api.Local, Drained: c.Cluster.Drained, Private: c.Cluster.Private(), Relay: c.Cluster.Relay,
+		}
+		if n.Name != localName {
+			n.State, n.Reason = s.judgeCluster(n.Name, uncheckable)
+		}
+		if n.Name != localName && local != nil { // a watcher that is starting has no local record
+			s.addPath(&n, local, c.Cluster)
+		}
+		nodes = append(nodes, n)
 	}
-	if local == nil { // the watcher is starting
-		return n
-	}
-	if c.Name == local.Name {
-		n.State = "local"
-		return n
-	}
-	n.Encrypted = len(c.Tunnel) > 0 && len(local.Tunnel) > 0
-	if relays := route.Of(s.Table, local.Name).Relays(c.Name); len(relays) > 0 {
+	return nodes
+}
+
+// addPath adds how local clients reach a remote cluster.
+func (s *State) addPath(n *api.Node, local, remote *discovery.Cluster) {
+	n.Encrypted = len(remote.Tunnel) > 0 && len(local.Tunnel) > 0
+	if relays := route.Of(s.Table, local.Name).Relays(remote.Name); len(relays) > 0 {
 		n.Via = relays[0]
 	}
-	checks, down := s.Checks.Usable(c.Name), 0
-	for _, r := range checks {
-		if r.Status == probe.Down {
-			down++
-		} else if rtt := r.RTT.Seconds(); r.Status == probe.Up && rtt > 0 && (n.RTTSeconds == 0 || rtt < n.RTTSeconds) {
+
+	for _, r := range s.Checks.Usable(remote.Name) {
+		rtt := r.RTT.Seconds()
+		isFastest := n.RTTSeconds == 0 || rtt < n.RTTSeconds
+		if r.Status == probe.Up && rtt > 0 && isFastest {
 			n.RTTSeconds = rtt
 		}
 	}
-	if path := s.pathTo(local.Name, c.Name); path != nil {
+	if path := s.pathTo(local.Name, remote.Name); path != nil {
 		n.Via, n.RTTSeconds = path.Relay, path.RTTSeconds
 	}
-
-	// The map shows where clients can connect. Unlike the problem ClusterUnreachable, which blames the cluster as a
-	// whole, it needs no missed heartbeat if all checks fail.
-	switch silent := s.Silent(c.Name); {
-	case down > 0 && down == len(checks):
-		n.State, n.Reason = "unreachable", "all health checks fail"
-	case liveness.IsSilent(silent):
-		n.State, n.Reason = "unreachable", fmt.Sprintf("no heartbeat for %s", silent.Round(time.Second))
-	case down > 0:
-		n.State, n.Reason = "degraded", fmt.Sprintf("%d of %d health checks fail", down, len(checks))
-	}
-	return n
 }
 
 // addTraffic adds the traffic of some services to the nodes, and the sums of what is selected.

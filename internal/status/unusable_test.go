@@ -115,9 +115,7 @@ func TestAddressesOfOtherFamily(t *testing.T) {
 			require.ElementsMatch(t, tt.problems, problemCodes(assess(state)))
 			require.Equal(t, tt.problems == nil, len(state.world().Troubled) == 0, "healthy services are not judged")
 
-			records := *state.Table.Records()
-			node := state.describeNode(discovery.FindCluster(records, "west"), discovery.FindCluster(records, "east"), 1)
-			require.Equal(t, tt.topology, node.State)
+			require.Equal(t, tt.topology, state.describeNodes("west")[0].State)
 
 			fake.silent = map[string]time.Duration{"east": liveness.OverdueAfter}
 			isUnreachable := slices.Contains(problemCodes(assess(state)), finding.ClusterUnreachable)

@@ -12,12 +12,22 @@ import (
 
 // This file reports the watcher's verdicts about whole paths. gateways.go reports single addresses.
 
+// verdictOf returns the verdict about a cluster, which is empty if it has none, and what its checks cover.
+func (s *State) verdictOf(cluster string) (*pathhealth.ClusterVerdict, pathhealth.Coverage) {
+	read := s.Checks.Verdict
+	if s.fakeVerdict != nil {
+		read = s.fakeVerdict
+	}
+	verdict, coverage := read(cluster)
+	return cmp.Or(verdict, &pathhealth.ClusterVerdict{}), coverage
+}
+
 func (s *State) coverage(cluster string) pathhealth.Coverage {
-	_, coverage := s.Checks.Verdict(cluster)
+	_, coverage := s.verdictOf(cluster)
 	return coverage
 }
 
-// checkSharedNetwork reports the clusters whose endpoints do not reply.
+// checkSharedNetwork reports the clusters whose endpoints do not reply, each with one message.
 func (f *findings) checkSharedNetwork() {
 	for _, c := range f.Clusters {
 		add := f.add
@@ -25,16 +35,28 @@ func (f *findings) checkSharedNetwork() {
 			add = f.note
 		}
 
-		switch verdict, _ := f.state.Checks.Verdict(c.Name); {
-		case verdict == nil:
+		switch verdict, coverage := f.state.verdictOf(c.Name); {
 		case verdict.Endpoints == pathhealth.Down:
 			add(finding.EndpointsUnreachable, c.Name,
 				"check that cluster and the network. Traffic fails over to other clusters where possible",
-				"the endpoints and the gossip address of %s have stopped replying", c.Name)
+				"the endpoints of %s have stopped replying, and so has its gossip", c.Name)
+		case verdict.Cluster == pathhealth.Down || f.isUnreachable(c.Name):
+			// The messages below would say that its gossip works.
+		case len(coverage.StoppedNamespaces) > 0:
+			add(finding.PodsStopped, c.Name,
+				"test from a client. If it fails too, repair the network, and meanwhile run `isthmus drain "+c.Name+"`. "+
+					"Otherwise let the policy admit this cluster's watchers, or restart them to accept it",
+				"the Pods of %s in the namespaces %s have stopped accepting this watcher's connections, and still get traffic: "+
+					"either the shared network is lost, or a new NetworkPolicy shuts the watcher out",
+				c.Name, finding.JoinFirst(coverage.StoppedNamespaces))
 		case verdict.Endpoints == pathhealth.Silent:
+			effect := ". They stay in the answers, because its gossip works"
+			if c.State == api.Unreachable { // its gateways fail too
+				effect = " either, but still get traffic"
+			}
 			f.note(finding.EndpointsUnreachable, c.Name,
 				"if clients cannot reach them either, drain "+c.Name+". Otherwise let its NetworkPolicies admit this cluster's watchers",
-				"the endpoints of %s do not reply to this watcher. They stay in the answers, because its gossip works", c.Name)
+				"the endpoints of %s do not reply to this watcher%s", c.Name, effect)
 		}
 	}
 }
@@ -71,8 +93,8 @@ func (f *findings) checkCoverage() {
 // no alternative. These are notes: only gossip may be lost, and ClusterUnreachable reports that.
 func (f *findings) checkHeldServices() {
 	seemsLost := func(cluster string) bool {
-		verdict, _ := f.state.Checks.Verdict(cluster)
-		return verdict != nil && verdict.Cluster == pathhealth.Down
+		verdict, _ := f.state.verdictOf(cluster)
+		return verdict.Cluster == pathhealth.Down
 	}
 	if f.state.Decider == nil || !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return seemsLost(c.Name) }) {
 		return
@@ -118,10 +140,7 @@ func (f *findings) checkHeldServices() {
 // listVerdicts lists what the checks of single gateways do not show.
 func (s *State) listVerdicts() (all []api.VerdictRow) {
 	for _, c := range *s.Table.Records() {
-		verdict, _ := s.Checks.Verdict(c.Name)
-		if verdict == nil {
-			continue
-		}
+		verdict, coverage := s.verdictOf(c.Name)
 		addDown := func(path, namespace string, cause pathhealth.Cause) {
 			all = append(all, api.VerdictRow{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: cause.Text()})
 		}
@@ -134,12 +153,15 @@ func (s *State) listVerdicts() (all []api.VerdictRow) {
 		if verdict.Cluster == pathhealth.Down {
 			addDown("unchecked", "", pathhealth.ClusterLost)
 		}
-		switch verdict.Endpoints {
-		case pathhealth.Down:
+		switch {
+		case verdict.Endpoints == pathhealth.Down:
 			addDown("endpoints", "", pathhealth.EndpointsLost)
-		case pathhealth.Up:
+		case len(coverage.StoppedNamespaces) > 0:
+			const evidence = "those of several namespaces have stopped accepting this watcher's connections"
+			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: evidence})
+		case verdict.Endpoints == pathhealth.Up:
 			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
-		case pathhealth.Silent, pathhealth.Undecided:
+		case verdict.Endpoints == pathhealth.Silent, verdict.Endpoints == pathhealth.Undecided:
 			const evidence = "none replies to this watcher"
 			all = append(all, api.VerdictRow{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: evidence})
 		}

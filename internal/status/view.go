@@ -33,21 +33,26 @@ func buildStatus(about api.About, state State) api.Status {
 		s.Problem = state.Problem.Error()
 		s.NameTaken = errors.Is(state.Problem, replica.ErrNameTaken)
 	}
+
+	uncheckable := state.Checks.Findings()
 	for _, c := range state.Table.Clusters() {
 		gateways := route.GatewaysOf(state.Table, c.Cluster)
 		var checked *api.Checked
+		health, reason := api.Local, ""
 		if c.Cluster.Name != about.Cluster {
 			checked = summarizeHealth(state.Checks.Cluster(c.Cluster.Name), gateways)
+			health, reason = state.judgeCluster(c.Cluster.Name, uncheckable)
 		}
 		s.Clusters = append(s.Clusters, api.Cluster{
 			Name: c.Cluster.Name, UID: c.Cluster.UID, Instance: c.Cluster.Instance,
 			Network: c.Cluster.Network, Locality: c.Cluster.Locality.String(),
 			Version: c.Cluster.Version, Features: c.Cluster.Features, Drained: c.Cluster.Drained, CloseAt: closeTime(c.Cluster),
 			Epoch: c.Version.Epoch, Seq: c.Version.Seq, AgeSeconds: ageSeconds(state, c.Cluster.Name), DelaySeconds: state.Delays[c.Cluster.Name].Seconds(),
-			Services: c.Services, Gateways: len(gateways), Checked: checked,
+			Services: c.Services, Gateways: len(gateways), Checked: checked, State: health, Reason: reason,
 			Via: c.Cluster.Relays(), Relay: c.Cluster.Relay, Path: state.pathTo(about.Cluster, c.Cluster.Name),
 		})
 	}
+
 	runChecks(&s, state, statusChecks...)
 	s.Summary = summary(&s)
 	return s

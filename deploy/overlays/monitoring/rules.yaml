@@ -154,6 +154,15 @@ spec:
             summary: Gateways of {{ $labels.peer }} are unreachable from this cluster
             runbook: "`kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus gateways` lists them with the reason. Clients fail over where possible"
             runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmusgatewaydown
+        - alert: IsthmusPodsStopped
+          # The wait outlasts the heartbeats of a lost cluster, which fails over by itself.
+          expr: max without (instance, pod, node) (isthmus_shared_network_stopped_namespaces) > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: The Pods of {{ $labels.peer }} have stopped accepting the watcher's connections, and still get traffic
+            runbook: "Either the shared network is lost, or a new NetworkPolicy shuts the watcher out. `kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus status` names the namespaces. If clients fail too, repair the network, and drain that cluster meanwhile. Otherwise admit the watchers, or restart them to accept the policy"
+            runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmuspodsstopped
         - alert: IsthmusClusterDropped
           expr: increase(isthmus_replica_dropped_total[10m]) > 0
           labels: {severity: warning}

@@ -90,6 +90,7 @@ const (
 	GatewayUnreachable   Code = "GatewayUnreachable"
 	RelayedPathDown      Code = "RelayedPathDown"
 	EndpointsUnreachable Code = "EndpointsUnreachable"
+	PodsStopped          Code = "PodsStopped"
 	ChecksLimited        Code = "ChecksLimited"
 	FailoverHeld         Code = "FailoverHeld"
 	ServiceUnconfirmed   Code = "ServiceUnconfirmed"

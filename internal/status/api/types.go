@@ -73,7 +73,7 @@ type Status struct {
 	LeftBehind []LeftBehind `json:"leftBehind,omitempty"`
 	// Hosts is the number of published hosts.
 	Hosts int `json:"hosts,omitempty"`
-	// Summary is the most severe problem, or the number of reachable clusters.
+	// Summary is the most severe problem, or else the number of clusters and those that are not up.
 	Summary string `json:"summary"`
 }
 
@@ -159,7 +159,19 @@ type Cluster struct {
 	Gateways     int     `json:"gateways"` // in its sets, and of its services
 	// Checked has the health of these gateways. It is absent for the local cluster and for one without gateways.
 	Checked *Checked `json:"checked,omitempty"`
+	// State is one of the constants below, and Reason says why it is not up. Older watchers omit both.
+	State  string `json:"state,omitempty"`
+	Reason string `json:"reason,omitempty"`
 }
+
+// The states of a cluster, as the local one sees it.
+const (
+	Local       = "local"
+	Up          = "up"
+	Unconfirmed = "unconfirmed" // its Pods get traffic, although the watcher cannot reach them
+	Degraded    = "degraded"    // some of its paths fail
+	Unreachable = "unreachable" // all of them fail, or it sends no heartbeats
+)
 
 // Path is a working path through a relay.
 type Path struct {
@@ -309,8 +321,8 @@ type Node struct {
 	Locality string `json:"locality,omitempty"`
 	Version  string `json:"version,omitempty"`
 	Services int    `json:"services"`
-	State    string `json:"state"`            // local, up, degraded or unreachable
-	Reason   string `json:"reason,omitempty"` // for the last two
+	State    string `json:"state"`            // such as Up or Degraded
+	Reason   string `json:"reason,omitempty"` // why it is not up
 	Drained  bool   `json:"drained,omitempty"`
 	Private  bool   `json:"private,omitempty"`
 	Relay    bool   `json:"relay,omitempty"`

@@ -12,7 +12,7 @@ const sum = (all, value) => all.reduce((total, item) => total + (value(item) ?? 
 const sumRates = (all) => Object.fromEntries(["connections", "bytes", "errors", "denied", "requests", "requestSeconds"].map((name) => [name, sum(all, (r) => r?.[name])]));
 const isActive = (r) => r?.connections > 0 || r?.requests > 0 || r?.bytes > 0;
 const isDown = (c) => c.state === "unreachable" || c.simulated;
-const hasTrouble = (c) => isDown(c) || c.state === "degraded" || Boolean(c.ejected);
+const hasTrouble = (c) => isDown(c) || Boolean(c.reason || c.ejected);
 
 // pathOf returns how local clients reach a cluster: for the selected service if it has it, and otherwise by its tunnel.
 function pathOf(c) {
@@ -26,7 +26,7 @@ function pathOf(c) {
 export const States = ({ cluster: c }) => html`
   ${c.simulated ? html`<${Badge} tone="bad">simulated failure<//>` : html`
     ${c.state === "unreachable" && html`<${Badge} tone="bad">unreachable<//>`}
-    ${c.state === "degraded" && html`<${Badge} tone="warn">degraded<//>`}`}
+    ${["degraded", "unconfirmed"].includes(c.state) && html`<${Badge} tone="warn">${c.state}<//>`}`}
   ${c.drained && html`<${Badge} tone="off">drained<//>`}
   ${c.ejected && html`<${Badge} tone="warn">ejected<//>`}
   ${c.route?.departure && html`<${Badge} tone="warn">${c.route.departure.split(":")[0]}<//>`}
@@ -91,6 +91,7 @@ function RegionRow({ name, clusters, expand }) {
       <span class="detail">
         <span>${count(clusters.length, "cluster")}</span>
         ${badge("bad", "unreachable", isDown)}${badge("warn", "degraded", (c) => c.state === "degraded")}
+        ${badge("warn", "unconfirmed", (c) => c.state === "unconfirmed")}
         ${badge("off", "drained", (c) => c.drained)}${badge("warn", "ejected", (c) => c.ejected)}
       </span>
     </button>

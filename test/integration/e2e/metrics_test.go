@@ -40,6 +40,9 @@ func testMetrics(t *testing.T, cs *clusterset) {
 			if name == "isthmus_pods_age_seconds" {
 				continue // no watcher here may list Pods; package pods tests it
 			}
+			if name == "isthmus_shared_network_stopped_namespaces" {
+				continue // it exists only during that fault; package status tests it
+			}
 			if name == "isthmus_import_standbys" {
 				continue // no Service here imports; package failover tests it
 			}
