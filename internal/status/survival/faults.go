@@ -178,9 +178,16 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		p.forecastPartition(t),
 		{Code: "ingress", Fault: "the cluster is lost with its ingress", Note: p.Installation.Publish()},
 	}
-	if n, isServed := p.forecastRemoteLoss(); isServed {
+	if n, isServed := p.forecastRemoteLoss(anyBackend); isServed {
 		all = append(all, row("remoteLost", "the serving remote cluster is lost", n.obstacle == "", n.limit, n.obstacle+": "+n.remedy))
 	}
+	if n, isServed := p.forecastRemoteLoss(usesSharedNetwork); isServed {
+		const limit = "traffic moves only if gossip crosses that network too"
+		f := row("networkLost", "the shared network to it is lost", n.obstacle == "", limit, n.obstacle+": "+n.remedy)
+		f.Survives, f.Unknown = false, f.Survives // the watcher does not know which way gossip takes
+		all = append(all, f)
+	}
+
 	return slices.DeleteFunc(all, func(f Fault) bool { return !t.hasPods && (f.Code == "apiServer" || f.Code == "mostPending") })
 }
 

@@ -31,6 +31,13 @@ type Health struct {
 	Servers []probe.Result
 }
 
+func (h *Health) coverageOf(cluster string) pathhealth.Coverage {
+	if h.Coverage == nil {
+		return pathhealth.Coverage{}
+	}
+	return h.Coverage(cluster)
+}
+
 // outcome is what a test has shown about a backend.
 type outcome struct {
 	result   Result
@@ -45,6 +52,9 @@ const (
 	codeGatewayPort    = "gatewayPort"    // only clients that read SRV records reach it
 	codeGatewayAddress = "gatewayAddress" // another of its addresses fails, and stays in the answers
 )
+
+// codePodsStopped is the code of the finding that the shared network to a cluster may be lost.
+const codePodsStopped = "podsStopped"
 
 // proofs say what a passed check shows, and no more.
 var proofs = map[discovery.Check]string{
@@ -86,9 +96,13 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 	isDirect := b.Export.Candidate.Reach == locality.ByEndpoint
 	checks := p.gatewayChecks(b)
 	r, isKnown := bestCheck(checks)
+	havePodsStopped := isDirect && len(checks) == 0 && len(p.Health.coverageOf(b.Cluster).StoppedNamespaces) > 0
 	switch {
 	case port == nil:
 		return outcome{result: NotTested, text: noPort}
+	case havePodsStopped:
+		const text = "the Pods of several namespaces have stopped accepting the watcher's connections, so the shared network may be lost"
+		return outcome{result: Warning, text: text, code: codePodsStopped, remedy: "run `isthmus status` for the remedies"}
 	case port.NoGateway && !isDirect:
 		return outcome{result: Fails, obstacle: serving.NoPath, text: "its gateway does not forward the port"}
 	case port.Protocol != discovery.TCP:
@@ -195,15 +209,22 @@ func hasFailed(r probe.Result) bool {
 	return !r.Impossible() && (r.Error != "" || r.Status == probe.Down)
 }
 
-// failedAddresses returns the addresses and ports of the checks that have failed.
+// failedAddresses returns the addresses and ports whose checks have failed. Another namespace may list one of them too, and what
+// is inferred for that namespace does not outrank a pass.
 func failedAddresses(checks []probe.Result) (all []string) {
+	byAddress := map[netip.AddrPort][]probe.Result{}
 	for _, r := range checks {
-		if hasFailed(r) {
-			all = append(all, netip.AddrPortFrom(r.Target.Addr, r.Target.Port).String())
+		at := netip.AddrPortFrom(r.Target.Addr, r.Target.Port)
+		byAddress[at] = append(byAddress[at], r)
+	}
+
+	for at, results := range byAddress {
+		if best, _ := bestCheck(results); hasFailed(best) {
+			all = append(all, at.String())
 		}
 	}
 	slices.Sort(all)
-	return slices.Compact(all)
+	return all
 }
 
 // portOf returns the port of a backend's record, or nil if it has none.

@@ -92,7 +92,9 @@ type tested struct {
 func (t tested) mayWork() bool { return t.row.Result != Fails }
 
 // isProven reports whether a test has shown that clients reach a backend that mayWork, on the service's own port.
-func (t tested) isProven() bool { return t.row.Result != NotTested && t.code != codeGatewayPort }
+func (t tested) isProven() bool {
+	return t.row.Result != NotTested && t.code != codeGatewayPort && t.code != codePodsStopped
+}
 
 // judgeUse adds the backends and findings of one port and route. It returns the clusters that could take over.
 func (j *judgement) judgeUse(u *use) (standby []string) {
@@ -230,7 +232,7 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		if isProven {
 			f.Result = Warning
 		}
-	case t.code == codeGatewayPort && isReliedOn && !slices.Contains(u.lost, t.Cluster):
+	case !t.isProven() && f.Result == Warning && isReliedOn && !slices.Contains(u.lost, t.Cluster):
 		f.Result = NotTested
 	case f.Result == Fails && len(remaining) > 0 && !t.row.Serves && !u.wouldKeep(t):
 		f.Result = Warning

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -25,17 +26,17 @@ type notice struct {
 	limit string
 }
 
+// isSeenByTunnel reports whether the tunnel leaves a backend by itself when connections to it fail.
+func (u *use) isSeenByTunnel(b serving.Backend) bool {
+	return !b.Direct && u.query.Port.Protocol == discovery.TCP && !b.Holds
+}
+
 // noticeLoss judges by the checks that are running.
 func (p *Plan) noticeLoss(u *use, b serving.Backend) notice {
-	isSeenByTunnel := !b.Direct && u.query.Port.Protocol == discovery.TCP && !b.Holds
-	if isSeenByTunnel || p.Health.View == nil {
+	if u.isSeenByTunnel(b) || p.Health.View == nil {
 		return notice{}
 	}
 
-	var coverage pathhealth.Coverage
-	if p.Health.Coverage != nil {
-		coverage = p.Health.Coverage(b.Cluster)
-	}
 	remedy := "give it a TCP port, at a gateway whose check is not `none`"
 	switch isDirect := b.Export.Candidate.Reach == locality.ByEndpoint; {
 	case isDirect && route.HasExternalEndpoints(b.Export.Service):
@@ -47,23 +48,44 @@ func (p *Plan) noticeLoss(u *use, b serving.Backend) notice {
 	export := discovery.Candidate{Cluster: b.Cluster, Service: b.Export.Service}
 	hasAlternative := slices.ContainsFunc(u.after.Backends, func(after serving.Backend) bool { return after.Obstacle == serving.None })
 
-	switch cause := p.Health.View.ForecastLoss(export, coverage, hasAlternative); {
-	case cause == pathhealth.NoCause:
+	switch cause := p.Health.View.ForecastLoss(export, p.Health.coverageOf(b.Cluster), hasAlternative); cause {
+	case pathhealth.NoCause:
 		return notice{obstacle: "no health check would notice its loss", remedy: remedy}
-	case cause == pathhealth.HeldForOneWriter:
+	case pathhealth.HeldForOneWriter:
 		const obstacle = "only heartbeats would show its loss, and they never move a service with priorities or a failover delay"
 		return notice{obstacle: obstacle, remedy: remedy}
-	case cause == pathhealth.NoAlternative:
+	case pathhealth.NoAlternative:
 		const obstacle = "only heartbeats would show its loss, and they move no traffic to a drained cluster"
 		return notice{obstacle: obstacle, remedy: "undo the drain, or " + remedy}
-	case cause == pathhealth.ClusterLost:
+	case pathhealth.ClusterLost:
 		return notice{limit: "within 45 s, because only heartbeats can tell"}
-	case cause != pathhealth.CheckFailed && p.mayHaveOneWriter(b): // a new watcher has not seen the path or the sample reply
-		return notice{limit: "retire it before the local watchers restart, or new agents and virtual IPs return to it"}
-	case cause == pathhealth.CheckFailed && coverage.SlowestNotice > 0:
-		return notice{limit: fmt.Sprintf("its checks take turns, so a single dead gateway may stay for %s", coverage.SlowestNotice)}
+	default:
+		return notice{limit: strings.Join(p.limitsOfChecks(u, b, cause), "; ")}
 	}
-	return notice{}
+}
+
+// limitsOfChecks qualifies a failover that health checks would cause.
+func (p *Plan) limitsOfChecks(u *use, b serving.Backend, cause pathhealth.Cause) (limits []string) {
+	// A refusal fails an export's own check at once. For a path or a sample, it is a reply until heartbeats have stopped.
+	isInferred := cause != pathhealth.CheckFailed
+	if isInferred {
+		limits = append(limits, "within 45 s if something refuses connections for it")
+	}
+	if slowest := p.Health.coverageOf(b.Cluster).SlowestNotice; slowest > 0 && !isInferred {
+		limits = append(limits, fmt.Sprintf("its checks take turns, so a single dead gateway may stay for %s", slowest))
+	}
+	if !p.mayHaveOneWriter(b) {
+		return limits
+	}
+
+	isRemoteStandby := func(after serving.Backend) bool { return after.Serves() && p.isRemote(after) }
+	if slices.ContainsFunc(u.after.Backends, isRemoteStandby) { // a local one counts as passing
+		limits = append(limits, "once its standby passes a check: a fault that both share moves nothing")
+	}
+	if isInferred { // a new watcher has not seen the path or the sample reply
+		limits = append(limits, "retire it before the local watchers restart, or new agents and virtual IPs return to it")
+	}
+	return limits
 }
 
 func (p *Plan) mayHaveOneWriter(b serving.Backend) bool {
@@ -92,11 +114,11 @@ func (j *judgement) addUnnoticed(u *use) {
 	}
 }
 
-// forecastRemoteLoss returns the worst case among the remote clusters that serve the name. isServed is false if none does.
-func (p *Plan) forecastRemoteLoss() (worst notice, isServed bool) {
+// forecastRemoteLoss returns the worst case among some of the remote clusters that serve the name. isServed is false if none does.
+func (p *Plan) forecastRemoteLoss(matches func(*use, serving.Backend) bool) (worst notice, isServed bool) {
 	for i := range p.uses {
 		for _, b := range p.uses[i].now.Clusters() {
-			if !b.Serves() || !p.isRemote(b) {
+			if !b.Serves() || !p.isRemote(b) || !matches(&p.uses[i], b) {
 				continue
 			}
 
@@ -109,4 +131,11 @@ func (p *Plan) forecastRemoteLoss() (worst notice, isServed bool) {
 		}
 	}
 	return worst, isServed
+}
+
+func anyBackend(*use, serving.Backend) bool { return true }
+
+// usesSharedNetwork reports whether clients reach a backend's endpoints, and rely on the watcher to notice their loss.
+func usesSharedNetwork(u *use, b serving.Backend) bool {
+	return b.Export.Candidate.Reach == locality.ByEndpoint && !u.isSeenByTunnel(b)
 }

@@ -83,7 +83,7 @@ const CodeLocalRules = "localRules"
 type Finding struct {
 	Result Result `json:"result"`
 	// Code is stable: an obstacle such as "denied", or "noStandby", "notServed", "capacity", "importProblem", "notTested",
-	// "gatewayPort", "gatewayAddress", "unnoticed", or one of the preflight.
+	// "gatewayPort", "gatewayAddress", "podsStopped", "unnoticed", or one of the preflight.
 	Code    string `json:"code"`
 	Cluster string `json:"cluster,omitempty"`
 	Text    string `json:"text"`

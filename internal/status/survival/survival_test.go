@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
@@ -33,6 +34,11 @@ type shop struct {
 	// gateways are the results of the watcher's health checks, by ADDRESS:PORT or by cluster. The default is a pass.
 	gateways map[string]probe.State
 	observe  serving.Observer
+
+	// otherNamespace is a second result at each gateway. It may be nil.
+	otherNamespace *probe.State
+	verdicts       map[string]*pathhealth.ClusterVerdict
+	coverage       pathhealth.Coverage
 }
 
 var addresses = map[string]string{"west": "192.0.2.1", "east": "192.0.2.2", "north": "192.0.2.3"}
@@ -81,6 +87,7 @@ func (s *shop) check() survival.Name {
 	states := &discovery.GatewayStates{
 		Virtual: map[discovery.Key][]netip.Addr{"orders.shop": {netip.MustParseAddr("10.96.9.9")}}, Ports: map[discovery.Key][]discovery.VirtualPort{},
 	}
+	states.Verdicts = s.verdicts
 	if !s.subject.Installation.HasTunnel {
 		states.Virtual = nil
 	}
@@ -109,8 +116,12 @@ func (s *shop) check() survival.Name {
 		if !isSet {
 			state.Status = probe.Up
 		}
+		if s.otherNamespace != nil {
+			return []probe.Result{{Target: target, State: *s.otherNamespace}, {Target: target, State: state}}
+		}
 		return []probe.Result{{Target: target, State: state}}
 	}}
+	s.subject.Health.Coverage = func(string) pathhealth.Coverage { return s.coverage }
 	plan := survival.NewPlan(serving.World{Source: decider, Observe: s.observe}, s.subject)
 	results := survival.Results{ByProbe: map[report.Probe]report.ProbeResult{}}
 	for _, probe := range plan.Probes() {
