@@ -23,7 +23,7 @@ func (t *tracker) Run(ctx context.Context) error {
 		case isCutOff && !wasCutOff:
 			t.logger.Warn("no heartbeat from most remote clusters: assuming that the local cluster is cut off, serving last known records")
 		case wasCutOff && !isCutOff:
-			t.logger.Info("heartbeats from most remote clusters resumed")
+			t.logger.Info("the local cluster no longer seems cut off: clusters were removed, or their heartbeats resumed")
 		}
 		wasCutOff = isCutOff
 
