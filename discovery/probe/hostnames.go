@@ -124,8 +124,8 @@ func (g *group) resolvedTargets(mayDial func(netip.Addr) bool) []wantedTarget {
 
 // addrsForClients returns the addresses to publish for a host name. It prefers those that have been checked: unchecked
 // ones count as up, so a dead load balancer would return to the answers whenever DNS lists other addresses for it.
-func (p *Prober) addrsForClients(h *host, isChecked map[netip.Addr]bool) []netip.Addr {
-	addrs := slices.DeleteFunc(h.addrs.recent(), func(a netip.Addr) bool { return !isChecked[a] })
+func (p *Prober) addrsForClients(h *host, isChecked func(netip.Addr) bool) []netip.Addr {
+	addrs := slices.DeleteFunc(h.addrs.recent(), func(a netip.Addr) bool { return !isChecked(a) })
 	if len(addrs) == 0 {
 		return h.addrs.latest
 	}

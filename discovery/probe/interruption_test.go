@@ -1,6 +1,7 @@
 package probe_test
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"testing"
@@ -132,6 +133,22 @@ func closedPortsAt(n *network, addr netip.Addr) (services []*discovery.Service) 
 	return services
 }
 
+func TestTenantDoesNotNarrowAnotherHostName(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		addrs := []netip.Addr{at(1).Addr(), at(2).Addr()}
+		balancer := discovery.Gateway{Kind: discovery.GatewayLoadBalancer, Hostname: "voice.example", Check: discovery.CheckNone}
+		voice := service("voice", []discovery.Port{{Protocol: discovery.UDP, Port: 53}}, balancer)
+
+		n := newNetwork()
+		p := start(t, n, probe.Config{Resolve: func(context.Context, string) ([]netip.Addr, error) { return addrs, nil }})
+		p.SetTable(tableOf(cluster("c0"), closedPortsAt(n, addrs[0])[0], voice), "west", nil)
+		time.Sleep(time.Minute)
+
+		got, _ := p.Snapshot().Addresses("c0", "voice.example")
+		require.ElementsMatch(t, addrs, got)
+	})
+}
+
 func TestTenantDoesNotDelayAnotherGateway(t *testing.T) {
 	gateway := at(1)
 	listed := service("db", tcp(443, 0), static(443, gateway.Addr().String()))
@@ -155,7 +172,8 @@ func TestTenantDoesNotDelayAnotherGateway(t *testing.T) {
 				time.Sleep(time.Minute)
 
 				n.set(gateway, drop)
-				await(t, p, probe.Target{Cluster: "c0", Addr: gateway.Addr(), Port: 443, Check: discovery.CheckTCP}, probe.Down, 13*time.Second)
+				time.Sleep(13 * time.Second)
+				require.Equal(t, 1, countDown(p, []netip.AddrPort{gateway}))
 				n.set(gateway, accept)
 				time.Sleep(9 * time.Second)
 				require.Zero(t, countDown(p, []netip.AddrPort{gateway}))

@@ -91,22 +91,31 @@ func (p *Prober) coverageOf(g *group, results []resultRef) pathhealth.Coverage {
 // hostsOf returns the addresses to publish for a group's host names, and the names that have failed to resolve.
 // A name that DNS has denied for minutes counts as deleted, and is in hosts without addresses. A name that still awaits
 // its first lookup is normally in neither result.
-func (p *Prober) hostsOf(g *group, results []resultRef) (hosts discovery.GatewayHosts, unresolved []string) {
+func (p *Prober) hostsOf(g *group, gateways []*targetProbe, results []resultRef) (hosts discovery.GatewayHosts, unresolved []string) {
 	if len(g.hosts) == 0 {
 		return nil, nil
 	}
 
-	countsAsChecked := map[netip.Addr]bool{}
+	// A port that a tenant has listed counts only for its own host name, or it could narrow another's addresses down to one.
+	type checkedAddr struct {
+		addr    netip.Addr
+		onlyFor string
+	}
+	checked := map[checkedAddr]bool{}
 	isTooLargeToWait := g.exceedsCheckQuota() // checking all addresses would take several periods
-	for _, r := range results {
-		if r.state.Status != Unknown || isTooLargeToWait {
-			countsAsChecked[r.target.Addr] = true
+	for i, r := range results {
+		switch {
+		case r.state.Status == Unknown && !isTooLargeToWait:
+		case gateways[i].observed.Listers == "":
+			checked[checkedAddr{addr: r.target.Addr}] = true
+		case r.target.Host != "":
+			checked[checkedAddr{r.target.Addr, r.target.Host}] = true
 		}
 	}
 
 	hosts = discovery.GatewayHosts{}
 	for name, h := range g.hosts {
-		addrs := p.addrsForClients(h, countsAsChecked)
+		addrs := p.addrsForClients(h, func(a netip.Addr) bool { return checked[checkedAddr{addr: a}] || checked[checkedAddr{a, name}] })
 		if len(addrs) > 0 || h.addrs.isNameDeleted() { // otherwise its addresses are not known yet
 			hosts[name] = addrs
 		}

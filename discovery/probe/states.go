@@ -56,7 +56,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 		s.results[i] = resultRef{probe.target, s.stateOf(probe)}
 	}
 
-	s.hosts, s.unresolved = p.hostsOf(g, s.results)
+	s.hosts, s.unresolved = p.hostsOf(g, gateways, s.results)
 	areAllNamesKnown := len(s.hosts) == len(g.hosts) // each name has addresses, or is known to be deleted
 	s.isDecided = g.isDecided() && areAllNamesKnown
 

@@ -46,7 +46,35 @@ func (a *address[T]) add(t *Turn[T], due time.Time) {
 	if a.crowd == nil {
 		a.crowd = &crowd[T]{lines: map[string]*line[T]{}}
 	}
+	if holder := a.findExcessHolder(t.listers); holder != nil {
+		holder.dequeue()
+		a.release(holder)
+		t.takeSlot(holder.due)
+		t = holder
+	}
 	a.crowd.add(t, due)
+}
+
+// findExcessHolder returns a port that must give its slot to the first port of other listers, because its own have several.
+func (a *address[T]) findExcessHolder(listers string) *Turn[T] {
+	if a.slotsOf(listers) > 0 {
+		return nil
+	}
+	for _, holder := range a.holders {
+		if isChecking := holder.queue == nil; !isChecking && a.slotsOf(holder.listers) > 1 {
+			return holder
+		}
+	}
+	return nil
+}
+
+func (a *address[T]) slotsOf(listers string) (slots int) {
+	for _, holder := range a.holders {
+		if holder.listers == listers {
+			slots++
+		}
+	}
+	return slots
 }
 
 // openSlot adds a slot, and returns when its first check is due. That is later if it has just been used by a port that is gone.
@@ -107,13 +135,7 @@ func (a *address[T]) isWithinShare(t *Turn[T]) bool {
 
 // handOver passes a port's slot on, with the time of its next check. So replacing ports causes no further checks.
 func (a *address[T]) handOver(from *Turn[T], due time.Time) {
-	from.hasSlot = false
-	from.lane.demand--
-	a.holders = slices.DeleteFunc(a.holders, func(t *Turn[T]) bool { return t == from })
-	if a.crowd != nil {
-		a.crowd.sentinels = slices.DeleteFunc(a.crowd.sentinels, func(t *Turn[T]) bool { return t == from })
-	}
-
+	a.release(from)
 	if a.waiting() > 0 {
 		a.crowd.next().takeSlot(due)
 		return
@@ -125,5 +147,17 @@ func (a *address[T]) handOver(from *Turn[T], due time.Time) {
 	}
 	if a.slots == 0 {
 		delete(a.group.addresses, a.key)
+	}
+}
+
+// release takes its slot from a port.
+func (a *address[T]) release(from *Turn[T]) {
+	from.hasSlot = false
+	from.lane.demand--
+
+	isFrom := func(t *Turn[T]) bool { return t == from }
+	a.holders = slices.DeleteFunc(a.holders, isFrom)
+	if a.crowd != nil {
+		a.crowd.sentinels = slices.DeleteFunc(a.crowd.sentinels, isFrom)
 	}
 }

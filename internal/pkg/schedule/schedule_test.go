@@ -202,7 +202,7 @@ func TestListedPortsDelayNoOtherNamespace(t *testing.T) {
 	for _, port := range assigned {
 		require.Len(t, port.starts, periods)
 	}
-	require.GreaterOrEqual(t, len(listedByOther.starts), periods-1)
+	require.Len(t, listedByOther.starts, periods)
 }
 
 func TestPortLeavesTheCrowdOfItsFirstLister(t *testing.T) {
