@@ -83,9 +83,12 @@ func TestEligibility(t *testing.T) {
 			want:       []outcome{in(ReasonLastResort), standby(ReasonStandby)},
 		},
 		{
-			name:       "a primary that has left does not return when its standby fails too",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown}, {Cluster: "far", Priority: 1, Gateway: GatewayDown, Health: held}},
-			want:       []outcome{out(ReasonDown), in(ReasonPanic)},
+			name: "a primary that has left does not return when its standby fails too",
+			candidates: []Candidate{
+				{Cluster: "zone", Gateway: GatewayDown},
+				{Cluster: "far", Priority: 1, Gateway: GatewayDown, Health: held},
+			},
+			want: []outcome{out(ReasonDown), in(ReasonPanic)},
 		},
 		{
 			name:       "one without clients to keep is out",

@@ -140,18 +140,16 @@ func (p *targetProbe) countAsSample(r result) result {
 }
 
 // stoppedNamespaces returns what a group reports as Coverage.StoppedNamespaces. Those that it has reported stay until an
-// endpoint accepts a connection, because the endpoints that have stopped are replaced over time.
+// endpoint passes, because the endpoints that have stopped are replaced over time.
 func (g *group) stoppedNamespaces(j *pathhealth.Judgement) []string {
-	isAccepting := func(p *targetProbe) bool {
-		return p.isEndpoint() && p.isPassing && !p.observed.IsRefused
-	}
+	isPassing := func(p *targetProbe) bool { return p.isEndpoint() && p.isPassing }
 
 	switch {
 	case j.Gossip == pathhealth.Down, j.Endpoints == pathhealth.Down, j.Endpoints == pathhealth.NotChecked:
 		return nil
 	case len(j.StoppedNamespaces) > 1 && j.Gossip == pathhealth.Up:
 		return j.StoppedNamespaces
-	case slices.ContainsFunc(g.probes, isAccepting):
+	case slices.ContainsFunc(g.probes, isPassing):
 		return nil
 	}
 	return g.published.coverage.StoppedNamespaces

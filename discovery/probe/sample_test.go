@@ -246,7 +246,7 @@ func TestStoppedNamespacesAreReported(t *testing.T) {
 		{name: "one is not", gossip: up, endpoints: silent, stopped: one},
 		{name: "they wait until gossip is known to work", gossip: undecided, endpoints: undecided, stopped: two},
 		{name: "they stay while new Pods never reply", gossip: up, endpoints: silent, earlier: two, sample: neverReplies, want: two},
-		{name: "they stay while new Pods refuse", gossip: up, endpoints: up, earlier: two, sample: refuses, want: two},
+		{name: "they end when a UDP Pod refuses as it should", gossip: up, endpoints: up, earlier: two, sample: refuses},
 		{name: "they end when a Pod accepts", gossip: up, endpoints: up, earlier: two, sample: passes},
 		{name: "they end with gossip", gossip: down, endpoints: undecided, earlier: two},
 		{name: "they end when the Pods are out", gossip: undecided, endpoints: down, earlier: two},

@@ -179,7 +179,8 @@ func TestTargetObservation(t *testing.T) {
 			name:    "refusals are in doubt since the first of them, although one check gets lost",
 			results: []result{passed, refused, timedOut, refused},
 			want: pathhealth.Observation{
-				CheckedAt: fourth, RepliedAt: fourth, AcceptedAt: first, SilentSince: third, IsDown: true, IsRefused: true, DoubtedSince: second,
+				CheckedAt: fourth, RepliedAt: fourth, AcceptedAt: first, SilentSince: third,
+				IsDown: true, IsRefused: true, DoubtedSince: second,
 			},
 		},
 		{

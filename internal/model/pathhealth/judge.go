@@ -185,7 +185,9 @@ func (in *Input) judgeCluster() State {
 		return Up
 	}
 
-	mayShowLife := func(o *Observation) bool { return o.isOfCluster() && o.isCheckable() && !o.IsHollow }
+	mayShowLife := func(o *Observation) bool {
+		return o.isOfCluster() && o.isCheckable() && !o.IsHollow && !in.refusesOnlySinceHeartbeats(o)
+	}
 	own := observations(in.Observations).filter(mayShowLife)
 	isPending := len(own) > 0 && !own.has((*Observation).isChecked)
 	switch {

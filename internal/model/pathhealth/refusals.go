@@ -13,7 +13,9 @@ func (in *Input) discountRefusals() observations {
 		return all
 	}
 
-	lastAccept := all.filter((*Observation).isOfCluster).latest(func(o *Observation) time.Time { return o.AcceptedAt })
+	// A tenant can stop any port that it has listed, which must not turn the refusals of other namespaces' Pods into silence.
+	isAssigned := func(o *Observation) bool { return o.isOfCluster() && o.Listers == "" }
+	lastAccept := all.filter(isAssigned).latest(func(o *Observation) time.Time { return o.AcceptedAt })
 	if lastAccept.IsZero() || lastAccept.Sub(in.LastHeartbeat).Abs() > sameOutage {
 		return all
 	}
@@ -44,13 +46,23 @@ func (o *Observation) silentAfter(end time.Time) *Observation {
 	return &silent
 }
 
+// isDoubted reports whether a port's replies may come from something in front of the cluster, and no heartbeat has followed them.
+func (in *Input) isDoubted(o *Observation) bool {
+	return !o.DoubtedSince.IsZero() && !in.LastHeartbeat.After(o.DoubtedSince)
+}
+
+// refusesOnlySinceHeartbeats reports whether a port that has never accepted began to refuse only after the last heartbeat. That
+// is how a router's refusals look for Pods that a NetworkPolicy has always hidden.
+func (in *Input) refusesOnlySinceHeartbeats(o *Observation) bool {
+	return o.AcceptedAt.IsZero() && !in.LastHeartbeat.IsZero() && in.isDoubted(o)
+}
+
 // judgeReplies returns the state of a path, a sample or a cluster that replies. A reply that may have come from something
 // in front of the cluster counts only once a later heartbeat has arrived. Until then the state is Undecided, which lets an
 // earlier verdict stand, also in an agent that has it from another watcher.
 func (in *Input) judgeReplies(part observations) State {
-	isDoubted := func(o *Observation) bool { return !o.DoubtedSince.IsZero() && !in.LastHeartbeat.After(o.DoubtedSince) }
 	replying := part.filter((*Observation).replies)
-	if !replying.has(isDoubted) {
+	if !replying.has(in.isDoubted) {
 		return Up
 	}
 
@@ -58,7 +70,7 @@ func (in *Input) judgeReplies(part observations) State {
 	if in.TakesTurns { // some ports have had their last turn before the outage
 		staleUntil = part.latest(func(o *Observation) time.Time { return o.SilentSince })
 	}
-	if replying.has(func(o *Observation) bool { return !isDoubted(o) && o.RepliedAt.After(staleUntil) }) {
+	if replying.has(func(o *Observation) bool { return !in.isDoubted(o) && o.RepliedAt.After(staleUntil) }) {
 		return Up
 	}
 	return Undecided

@@ -24,6 +24,7 @@ func refusesSince(first time.Time) Observation {
 func TestRefusalsForTheDead(t *testing.T) {
 	lastHeartbeat := secondsAgo(40)
 	closed, alwaysRefused := refusesAfter(secondsAgo(42)), refusesSince(secondsAgo(600))
+	closedEarlier := refusesAfter(secondsAgo(50))
 	refusedOnce := refusesAfter(secondsAgo(6))
 	refusedOnce.IsDown = false
 
@@ -44,7 +45,7 @@ func TestRefusalsForTheDead(t *testing.T) {
 		{
 			name:      "refusals are replies until then",
 			heartbeat: HeartbeatRecent,
-			ports:     []Observation{port(shopWeb, refusesAfter(secondsAgo(50))), port(bankAPI, closed), port(pod, refusesAfter(secondsAgo(50)))},
+			ports:     []Observation{port(shopWeb, closedEarlier), port(bankAPI, closed), port(pod, closedEarlier)},
 			want:      verdicts{path: Up, endpoints: Up, cluster: Up},
 		},
 		{
@@ -52,6 +53,12 @@ func TestRefusalsForTheDead(t *testing.T) {
 			heartbeat: HeartbeatStopped,
 			ports:     []Observation{port(pod, alwaysRefused), port(gossip, closed)},
 			want:      verdicts{endpoints: Up, cluster: Up},
+		},
+		{
+			name:      "a cluster is lost if its Pods have replied only since the last heartbeat, and only with refusals",
+			heartbeat: HeartbeatStopped,
+			ports:     []Observation{port(pod, refusesSince(lastHeartbeat))},
+			want:      verdicts{endpoints: Undecided, cluster: Down},
 		},
 		{
 			name:      "Pods that have always refused are lost with the gateways of their cluster",
@@ -76,6 +83,12 @@ func TestRefusalsForTheDead(t *testing.T) {
 			heartbeat: HeartbeatStopped,
 			ports:     []Observation{port(externalDB, replies), port(gossip, onlyAccepts), port(pod, closed)},
 			want:      verdicts{endpoints: Down, cluster: Down},
+		},
+		{
+			name:      "a port that a tenant has listed does not make the refusals of others count",
+			heartbeat: HeartbeatStopped,
+			ports:     []Observation{port(shopListed, closed), port(pod, alwaysRefused)},
+			want:      verdicts{path: Undecided, endpoints: Up, cluster: Up},
 		},
 		{
 			name:      "a port that used to accept needs the usual number of failures",
@@ -108,6 +121,11 @@ func TestRefusalsForTheDead(t *testing.T) {
 			require.Equal(t, tt.want, verdicts{got.Paths[ipv4Path].State, got.Endpoints, got.Cluster})
 		})
 	}
+}
+
+func TestNewWatcherTakesNothingOutThatRefuses(t *testing.T) {
+	got := judge(Input{Heartbeat: HeartbeatStopped}, []Observation{port(pod, refusesSince(secondsAgo(40)))})
+	require.Equal(t, Undecided, got.Cluster)
 }
 
 // In each row, all was down before, and the ports are those of the path, of the sample and of gossip alike.

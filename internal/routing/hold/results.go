@@ -17,7 +17,11 @@ type results struct {
 }
 
 func newResults(histories pathhealth.Histories) *results {
-	r := &results{takeTurns: histories.TakeTurns, byPort: map[pathhealth.Port][]*pathhealth.History{}, paths: map[pathhealth.Path]*summary{}}
+	r := &results{
+		takeTurns: histories.TakeTurns,
+		byPort:    map[pathhealth.Port][]*pathhealth.History{},
+		paths:     map[pathhealth.Path]*summary{},
+	}
 
 	// A port that has never passed may be behind a firewall, so it speaks for no other.
 	byPath := map[pathhealth.Path][]*pathhealth.History{}
