@@ -2,14 +2,18 @@
 // can reach stays.
 //
 // It generates a clusterset from a seed, and runs the real replicas, checks, streams and plugin on a simulated clock and network.
-// Then it injects a fault, and an oracle judges the answers. The seed decides the clusterset and the fault, but not the product's jitter.
+// Then it injects faults, and an oracle judges the answers. The seed decides the clusterset and the faults, but not the product's jitter.
 //
 //	generate.go  clustersets
 //	fault.go     which addresses work
-//	run.go       watchers, the agent and its client
+//	story.go     how faults overlap and follow each other
+//	run.go       watchers, and the network of their checks
+//	client.go    agents, and what their clients connect to
 //	proxy.go     virtual IPs, and what kube-proxy makes of them
 //	rollout.go   Pods that move between nodes
-//	oracle.go    what the answers must be, and the exemptions
+//	evidence.go  what a watcher could find out
+//	promises.go  by when an address must be out or back, and the limits of that
+//	oracle.go    what the answers must be
 //	shares.go    which part of the connections each cluster must get
 //	reports.go   what status, explain and the log must say
 package simfleet
@@ -86,6 +90,8 @@ type fleet struct {
 	hasKubernetes bool
 	// hasPolicy reports that a NetworkPolicy keeps the watcher from all endpoints, from the start.
 	hasPolicy bool
+	// localWatchers each have an agent.
+	localWatchers int
 }
 
 // service is a name with its exports.
@@ -150,6 +156,7 @@ func generate(seed uint64) *fleet {
 		f.addExports(s, kinds)
 		f.services = append(f.services, s)
 	}
+	f.localWatchers = pick(f.random, 1, 1, 2)
 	return f
 }
 
@@ -253,7 +260,7 @@ func (f *fleet) describePath(e *export) {
 		e.port = tunnelPort
 		gateway.Port, gateway.Check = tunnelPort, discovery.CheckTLS
 		cluster.Tunnel = []discovery.Gateway{gateway}
-		gateway.Addresses = []netip.Addr{gossipAddress(localCluster).Addr()}
+		gateway.Addresses = []netip.Addr{gossipAddress(localCluster, 0).Addr()}
 		f.clusters[localCluster].Tunnel = []discovery.Gateway{gateway}
 		record.Tunnel = true
 		for i := range record.Ports {
@@ -299,6 +306,6 @@ func (f *fleet) exportsOf(cluster int) (all []*export) {
 func zoneOf(addr netip.Addr) int    { return int(addr.As16()[15]) }
 func clusterOf(addr netip.Addr) int { return int(addr.As16()[13]) }
 
-func gossipAddress(cluster int) netip.AddrPort {
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(cluster), 0, 1}), 7946)
+func gossipAddress(cluster, watcher int) netip.AddrPort {
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(cluster), 0, byte(1 + watcher)}), 7946)
 }

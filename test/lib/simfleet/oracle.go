@@ -3,7 +3,6 @@ package simfleet
 import (
 	"fmt"
 	"maps"
-	"math"
 	"net/netip"
 	"slices"
 	"testing"
@@ -12,50 +11,64 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The promised times, with the default settings.
-const (
-	interval          = 5 * time.Second
-	outByChecks       = 15 * time.Second
-	outBeyondTheRates = 20 * time.Second
-	outByHeartbeats   = 45 * time.Second
-	backWithin        = 30 * time.Second
-	// never is the deadline of an address that is exempt.
-	never = time.Duration(math.MaxInt64)
-)
-
-// name is one that the oracle queries.
+// name is one that the oracle queries at one agent.
 type name struct {
 	*service
 	text   string
+	agent  *agent
 	before map[netip.Addr]bool // its addresses without a fault
+	*memory
+}
+
+// memory is what the faults so far mean for the answers to a name.
+type memory struct {
+	mustBeOut map[netip.Addr]bool      // dead addresses whose deadline has passed
+	mayBeOut  map[netip.Addr]time.Time // until when an address may be missing that was dead, or that a limit let leave
+	hasLeft   map[*export]bool         // those of a single writer that were out while a standby worked
+	// mayHaveMoved reports that the selected export of a single writer has failed while a standby passed.
+	mayHaveMoved bool
 }
 
 // oracle judges the answers. It knows which addresses work and the promised times, and nothing of the checks' results.
 type oracle struct {
 	*simulation
-	fault *fault
 	names []name
-	// demand is how many checks each cluster asks for in an interval, and round how long one of each target may take.
-	demand map[int]int
-	total  int
+
+	// demand is how many checks each cluster asks for in an interval, share how many it may get, and round how long one of
+	// each target may take.
+	demand []int
+	share  int
 	round  time.Duration
+
+	// These describe the current step.
+	evidence       []*evidence // by cluster
+	changedAt      time.Time
+	recoveredAt    time.Time // by when all is back that the earlier steps have taken out
+	hasRestarted   bool      // a local watcher has, since the faults began
+	hasInterrupted bool      // an earlier step had a fault
 }
 
-// Check runs the clusterset of a seed through its fault, the recovery and a rollout. Call it in a bubble of testing/synctest.
+// Check runs the clusterset of a seed through its faults, the recovery and a rollout. Call it in a bubble of testing/synctest.
 func Check(t *testing.T, seed uint64, serve Serve) {
 	f := generate(seed)
-	o := &oracle{fault: f.drawFault(), simulation: start(t, f, serve)}
-	o.measure()
-	t.Logf("%d clusters, %d services, %d checks, a round of %s; rule %s; fault %s near %s (%s); restart: %t",
-		len(f.clusters), len(f.services), o.total, o.round, f.rule, o.fault.kind, o.fault.addr, o.fault.example.kind, o.fault.restarts)
+	example := pick(f.random, f.exportsOf(victim)...)
+	story := f.drawStory(example)
+	o := &oracle{simulation: start(t, f, serve)}
+	o.measure(story)
+	o.change(nil)
+	t.Logf("%d clusters, %d services, %v checks, a round of %s; rule %s; %d local watchers; %v",
+		len(f.clusters), len(f.services), o.demand, o.round, f.rule, len(o.agents), story)
 
 	// Large fleets may still be in their first round.
-	time.Sleep(40*time.Second + time.Duration(f.random.Int64N(int64(o.round+interval))))
-	o.chooseNames()
+	time.Sleep(40*time.Second + time.Duration(f.random.Int64N(int64(o.round))))
+	o.chooseNames(example.service)
 	o.requireAllShares()
 	o.requireHealthyReports()
 
-	o.injectAndRepair()
+	for _, s := range story {
+		o.play(s)
+	}
+	o.watch(interval, o.requireUnchanged)
 	o.requireAllShares()
 	o.requireHealthyReports()
 
@@ -63,93 +76,160 @@ func Check(t *testing.T, seed uint64, serve Serve) {
 	o.rollOut()
 }
 
-func (o *oracle) injectAndRepair() {
-	o.inject(o.fault)
-	switch o.fault.kind {
-	case interruption:
-		o.watch(interruptionLasts, o.requireUnchanged)
-		o.inject(&fault{})
+// play judges the answers during one step.
+func (o *oracle) play(s step) {
+	isUnnoticed := s.lasts == unnoticed
+	o.change(s.faults)
+	switch {
+	case isUnnoticed:
+		o.watch(s.lasts, o.requireUnchanged)
+		o.change(nil)
 		o.watch(outByHeartbeats, o.requireUnchanged)
 		return
-	case lostWatcher:
-		o.stopWatcher(localCluster)
-		o.watch(time.Minute, o.requireUnchanged)
-		o.startWatcher(localCluster)
-		o.watch(time.Minute, o.requireUnchanged)
+	case s.lasts > 0:
+		o.watch(s.lasts, o.judge)
 		return
 	}
 
-	began := time.Now()
-	judge := func(n name) { o.judge(n, time.Since(began)) }
-	o.watch(outByHeartbeats+o.round+interval, judge)
-	o.requireTrueReports()
-	if o.fault.kind == lostCluster {
+	o.watch(o.timeToSettle(), o.judge)
+	if len(s.faults) > 0 && !o.hasRestarted { // a new watcher has seen nothing stop, so its agents know more than it does
+		o.requireTrueReports()
+		o.requireReportsOfLimits()
+	}
+	if !o.hasInterrupted && len(s.faults) == 1 && s.faults[0].kind == lostCluster && s.faults[0].effect == drops {
 		o.requireOneLine()
 		o.requireSharesOfSurvivors()
 	}
-	if o.fault.restarts {
-		o.stopWatcher(localCluster)
-		o.watch(pick(o.random, time.Second, 40*time.Second), judge)
-		o.startWatcher(localCluster)
-		o.watch(time.Minute+o.round, judge)
-	}
 
-	o.inject(&fault{})
-	time.Sleep(backWithin + o.round)
-	o.watch(interval, o.requireUnchanged)
+	if s.restarts {
+		o.hasRestarted = true
+		o.stopWatcher(o.leader())
+		o.watch(pick(o.random, time.Second, 40*time.Second), o.judge)
+		o.startWatcher(localCluster, 0)
+		o.watch(time.Minute+2*o.round, o.judge)
+	}
 }
 
-// measure finds out how far the fleet is beyond the rates.
-func (o *oracle) measure() {
-	ports := map[netip.Addr]int{}
-	for at, e := range o.listening {
-		if e.cluster != localCluster && o.isChecked(e) {
-			ports[at.Addr()]++
+// change replaces the faults.
+func (o *oracle) change(next faults) {
+	earlier, before := o.faults(), o.evidence
+	o.allowForRecovery()
+	o.inject(next)
+	o.changedAt = time.Now()
+	o.evidence = make([]*evidence, len(o.clusters))
+	for cluster := 1; cluster < len(o.clusters); cluster++ {
+		o.evidence[cluster] = o.evidenceOf(cluster, next)
+	}
+	if len(earlier) == 0 {
+		return
+	}
+	o.hasInterrupted = true
+
+	// A fault that ends may have been the only evidence of another. So may silence, while heartbeats arrive.
+	hasEnded := len(next) <= len(earlier)
+	isRefusing := slices.ContainsFunc(next, func(f fault) bool { return f.effect == refuses })
+	for _, n := range o.names {
+		for e, addr := range n.addresses {
+			if e.cluster == localCluster {
+				continue
+			}
+			if hasEnded || isRefusing && before[e.cluster].isHeard() {
+				delete(n.mustBeOut, addr)
+			}
+			if back := o.changedAt.Add(o.returnsWithin(e, addr, before[e.cluster])); hasEnded && back.After(o.recoveredAt) {
+				o.recoveredAt = back
+			}
 		}
 	}
+}
 
-	o.demand = map[int]int{}
-	perAddress := 1.0
-	for addr, n := range ports {
-		o.demand[clusterOf(addr)] += min(n, addressRate)
-		o.total += min(n, addressRate)
-		perAddress = max(perAddress, float64(n)/addressRate)
-	}
-
-	intervals := perAddress * max(1, float64(o.demand[victim])/clusterRate, float64(o.total)/totalRate)
-	if intervals > 1 {
-		// Small paths and new addresses get more than their part of the turns.
-		o.round = 2 * time.Duration(intervals*float64(interval)).Round(time.Second)
+// allowForRecovery gives the addresses that the current faults may have taken out their time to return.
+func (o *oracle) allowForRecovery() {
+	for _, n := range o.names {
+		for e, addr := range n.addresses {
+			if o.faults().breaks(e, addr) {
+				n.mayBeOut[addr] = time.Now().Add(o.returnsWithin(e, addr, o.evidence[e.cluster]))
+			} else if o.mayLeave(e, addr) { // with any other port, of this export or another
+				n.mayBeOut[addr] = time.Now().Add(backWithin + o.furtherRounds())
+			}
+		}
 	}
 }
 
-// chooseNames selects the service that the fault was drawn from and some others, and records their answers.
-func (o *oracle) chooseNames() {
+// addresses yields those of all exports of a service.
+func (s *service) addresses(yield func(*export, netip.Addr) bool) {
+	for _, e := range s.exports {
+		for _, addr := range e.addrs {
+			if !yield(e, addr) {
+				return
+			}
+		}
+	}
+}
+
+// dueAt returns when a dead address must be out. Its alternatives may first have to return.
+func (o *oracle) dueAt(e *export, addr netip.Addr) (_ time.Time, isEverDue bool) {
+	deadline := o.deadline(e, addr)
+	if deadline == never {
+		return time.Time{}, false
+	}
+	if o.recoveredAt.After(o.changedAt) {
+		return o.recoveredAt.Add(deadline), true
+	}
+	return o.changedAt.Add(deadline), true
+}
+
+// timeToSettle returns how long it takes until all promises of a step are due.
+func (o *oracle) timeToSettle() time.Duration {
+	wait := max(outByHeartbeats, time.Until(o.recoveredAt))
+	if len(o.faults()) == 0 && o.round > interval {
+		wait = max(wait, backWithin+2*o.round) // status knows of all ports, and not only those of the names
+	}
+	for _, n := range o.names {
+		for e, addr := range n.addresses {
+			if !o.faults().breaks(e, addr) {
+				continue
+			}
+			if due, isEverDue := o.dueAt(e, addr); isEverDue {
+				wait = max(wait, time.Until(due))
+			}
+		}
+	}
+	return wait + interval
+}
+
+// chooseNames selects the service that the faults were drawn from and some others, and records their answers.
+func (o *oracle) chooseNames(example *service) {
 	for _, s := range o.services {
-		if s != o.fault.example.service && s.number >= 8 {
+		if s != example && s.number >= 8 {
 			continue
 		}
 
-		n := name{service: s, text: string(s.key()) + ".global."}
+		text := string(s.key()) + ".global."
 		hidesMembers := slices.ContainsFunc(s.exports, func(e *export) bool { return len(e.record.Endpoints) == 0 })
 		isInMCSZone := !s.isHeadless || !hidesMembers
 		if isInMCSZone && o.oneIn(2) {
-			n.text = string(s.key()) + ".svc.clusterset.local."
+			text = string(s.key()) + ".svc.clusterset.local."
 		}
-		n.before = o.resolve(n)
-		require.NotEmpty(o.t, n.before, n.text)
-		o.names = append(o.names, n)
+
+		for _, a := range o.agents {
+			n := name{service: s, text: text, agent: a}
+			n.memory = &memory{mustBeOut: map[netip.Addr]bool{}, mayBeOut: map[netip.Addr]time.Time{}, hasLeft: map[*export]bool{}}
+			n.before = o.resolve(n)
+			require.NotEmpty(o.t, n.before, n.text)
+			o.names = append(o.names, n)
+		}
 	}
 }
 
 // watch judges all names for a while: each second at first, and then less often.
 func (o *oracle) watch(d time.Duration, judge func(name)) {
 	for began := time.Now(); time.Since(began) < d; {
+		pause := interval
 		if time.Since(began) < outByHeartbeats {
-			time.Sleep(time.Second)
-		} else {
-			time.Sleep(interval)
+			pause = time.Second
 		}
+		time.Sleep(min(pause, d-time.Since(began)))
 		for _, n := range o.names {
 			judge(n)
 		}
@@ -162,162 +242,101 @@ func format(addrs map[netip.Addr]bool) string {
 
 func (o *oracle) requireUnchanged(n name) {
 	if got := o.resolve(n); !maps.Equal(got, n.before) {
-		o.t.Fatalf("%s resolves to %s, want %s as before the fault", n.text, format(got), format(n.before))
+		o.t.Fatalf("%s resolves to %s, want %s as before the faults", n.text, format(got), format(n.before))
 	}
 }
 
-// judge compares the answers with the promise, some time after the fault.
-func (o *oracle) judge(n name, elapsed time.Duration) {
+func (o *oracle) fail(n name, got map[netip.Addr]bool, text string, args ...any) {
+	o.t.Helper()
+	if w := o.leader(); w != nil {
+		for cluster, verdict := range w.Gateways().Verdicts {
+			o.t.Logf("verdict about %s: %+v", cluster, *verdict)
+		}
+	}
+	o.t.Fatalf("%s after %v began, %s at agent %d %s: %s", time.Since(o.changedAt), o.faults(), n.text,
+		slices.Index(o.agents, n.agent), fmt.Sprintf(text, args...), format(got))
+}
+
+// judge compares the answers with the promises.
+func (o *oracle) judge(n name) {
 	got := o.resolve(n)
-	require.NotEmpty(o.t, got, "%s after %s", n.text, elapsed)
+	if len(got) == 0 {
+		o.fail(n, got, "is empty")
+	}
 
+	hasAlternative := false // otherwise dead addresses stay, because an answer is never empty
+	for e, addr := range n.addresses {
+		hasAlternative = hasAlternative || o.isUsable(e, addr)
+	}
+
+	for e, addr := range n.addresses {
+		if o.faults().breaks(e, addr) {
+			o.judgeDead(n, got, e, addr, hasAlternative)
+		} else {
+			o.judgeWorking(n, got, e, addr)
+		}
+	}
+	if n.hasOneWriter {
+		o.judgeSingleWriter(n, got)
+	}
+}
+
+func (o *oracle) judgeDead(n name, got map[netip.Addr]bool, e *export, addr netip.Addr, hasAlternative bool) {
+	if due, isEverDue := o.dueAt(e, addr); isEverDue && !time.Now().Before(due) {
+		n.mustBeOut[addr] = true
+	}
+	if n.mustBeOut[addr] && got[addr] && hasAlternative {
+		o.fail(n, got, "has the dead %s (%s, %v)", addr, e.kind, e.protocols)
+	}
+}
+
+func (o *oracle) judgeWorking(n name, got map[netip.Addr]bool, e *export, addr netip.Addr) {
+	delete(n.mustBeOut, addr)
+	isMissing := n.before[addr] && !got[addr]
+	if isMissing && time.Now().After(n.mayBeOut[addr]) && !o.mayLeave(e, addr) {
+		o.fail(n, got, "lacks the working %s (%s, %v)", addr, e.kind, e.protocols)
+	}
+}
+
+func (o *oracle) furtherRounds() time.Duration {
+	if o.round > interval {
+		return 2 * o.round
+	}
+	return 0
+}
+
+// judgeSingleWriter requires that clients stay where they are unless that cluster has failed while a standby passed. So a fault
+// that all share moves nothing, and neither does its end.
+func (o *oracle) judgeSingleWriter(n name, got map[netip.Addr]bool) {
+	selected := clustersOf(n.before)
 	for _, e := range n.exports {
-		for _, addr := range e.addrs {
-			isDead := o.fault.breaks(e, addr)
-			switch {
-			case isDead && got[addr] && o.hasAlternative(n) && elapsed >= o.deadline(e, addr):
-				o.t.Fatalf("after %s, %s still has the dead %s (%s, %v)", elapsed, n.text, addr, e.kind, e.protocols)
-			case !isDead && n.before[addr] && !got[addr] && !o.mayLeave(e, addr, elapsed):
-				o.t.Fatalf("after %s, %s lacks the working %s (%s, %v): %s", elapsed, n.text, addr, e.kind, e.protocols, format(got))
-			}
+		isFailing := o.losesFamily(e, true) || o.isDualStack && o.losesFamily(e, false)
+		hasStandby := slices.ContainsFunc(n.exports, func(other *export) bool { return other != e && o.countsAsPassing(other) })
+
+		// Limit: a fault of one IP family moves that family. A new watcher has not seen who failed first.
+		mayMove := hasStandby || o.isWorking(e) || o.hasRestarted
+		if selected[e.cluster] && isFailing && mayMove {
+			n.mayHaveMoved = true
+		}
+	}
+	if !n.mayHaveMoved && !maps.Equal(clustersOf(got), selected) {
+		o.fail(n, got, "has moved from %s without a reason", format(n.before))
+	}
+
+	// A primary that has left stays out until it works, even if its standby fails too.
+	for _, e := range n.exports {
+		isOut := !slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool { return !n.mustBeOut[addr] })
+		switch {
+		case !isOut || o.hasRestarted:
+			delete(n.hasLeft, e)
+		case n.hasLeft[e] && clustersOf(got)[e.cluster]:
+			o.fail(n, got, "has returned to the dead c%d", e.cluster)
+		case slices.ContainsFunc(n.exports, o.isWorking):
+			n.hasLeft[e] = true
 		}
 	}
 }
 
-// hasAlternative reports whether any address of a name works. Otherwise dead ones stay, because an answer is never empty.
-func (o *oracle) hasAlternative(n name) bool {
-	return slices.ContainsFunc(n.exports, func(e *export) bool {
-		return slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool { return !o.fault.breaks(e, addr) })
-	})
-}
-
-// isChecked reports whether each address of an export has a check of its own.
-func (o *oracle) isChecked(e *export) bool {
-	switch e.kind {
-	case byTunnel:
-		return true
-	case byEndpoint, byUncheckedSet:
-		return false
-	case byLoadBalancer, byHostName, byNodePort, byIngress, byGatewayAPI, byStatic, bySet, byExternal:
-		return e.hasTCP()
-	}
-	o.t.Fatalf("the oracle does not know the path %q: say here when it must leave the answers", e.kind)
-	return false
-}
-
-// deadline returns by when a dead address must have left the answers.
-func (o *oracle) deadline(e *export, addr netip.Addr) time.Duration {
-	byChecks := outByChecks
-	if o.total > totalRate || o.demand[e.cluster] > clusterRate {
-		byChecks = outBeyondTheRates
-	}
-	isClusterLost := o.fault.kind == lostCluster || o.fault.kind == cutOff
-	isPathLost := (isClusterLost || o.fault.kind == lostPath) && e.kind != byExternal
-	isSmallZone := o.fault.kind == lostZone && o.demand[e.cluster] <= clusterRate
-
-	switch {
-	case e.kind == byUncheckedSet: // exempt: the user has turned the check off
-		return never
-	case e.kind == byEndpoint && !o.hasPolicy:
-		return byChecks
-	case o.isChecked(e) && (isPathLost || isSmallZone):
-		return byChecks
-	case o.isChecked(e):
-		return byChecks + o.round
-	case (isPathLost || isSmallZone) && o.sharesCheckedAddress(e, addr):
-		return byChecks
-	case isPathLost && o.hasWitnesses(e):
-		return byChecks
-	case e.kind == byExternal: // exempt: UDP has no check, and the cluster says nothing about an external service
-		return never
-	case !isClusterLost: // exempt: UDP has no check, and the rest of the cluster works
-		return never
-	case e.hasOneWriter: // exempt: heartbeats alone never move it
-		return never
-	}
-	return outByHeartbeats
-}
-
-// sharesCheckedAddress reports whether another port of an address is checked.
-func (o *oracle) sharesCheckedAddress(e *export, addr netip.Addr) bool {
-	isThere := func(other *export) bool { return o.isChecked(other) && slices.Contains(other.addrs, addr) }
-	return slices.ContainsFunc(o.exportsOf(e.cluster), isThere)
-}
-
-// hasWitnesses reports whether an export's path has the checked gateways of several services, in its namespace or in several.
-func (o *oracle) hasWitnesses(e *export) bool {
-	gateways, namespaces := map[netip.AddrPort]bool{}, map[string]bool{}
-	for _, other := range o.exportsOf(e.cluster) {
-		isOnPath := gatewayKinds[other.kind] == gatewayKinds[e.kind] && other.kind != byExternal
-		if isOnPath && o.isChecked(other) {
-			gateways[netip.AddrPortFrom(other.addrs[0], other.port)] = true
-			namespaces[ownerOf(other)] = true
-		}
-	}
-	return len(gateways) > 1 && (len(namespaces) > 1 || namespaces[ownerOf(e)])
-}
-
-// ownerOf returns the namespace that controls an export's gateways. A set belongs to none.
-func ownerOf(e *export) string {
-	if e.kind == bySet {
-		return ""
-	}
-	return e.namespace
-}
-
-// mayLeave reports whether an address may leave the answers although it works.
-func (o *oracle) mayLeave(e *export, addr netip.Addr, elapsed time.Duration) bool {
-	// Exempt: a name resolves only in the IP families that all its selected clusters have.
-	if o.isDualStack && slices.ContainsFunc(e.exports, func(other *export) bool { return o.losesFamily(other, addr.Is4()) }) {
-		return true
-	}
-	if e.cluster == localCluster {
-		return false
-	}
-
-	// Exempt: UDP follows the checked ports of its address.
-	isWorkingPort := func(other *export) bool {
-		return o.isChecked(other) && slices.Contains(other.addrs, addr) && !o.fault.breaks(other, addr)
-	}
-	if !o.isChecked(e) && o.sharesCheckedAddress(e, addr) && !slices.ContainsFunc(o.exportsOf(e.cluster), isWorkingPort) {
-		return true
-	}
-
-	const threeHeartbeats = 20 * time.Second // after the fault, at the earliest
-	if !o.fault.separates(localCluster, e.cluster) || elapsed < threeHeartbeats || e.hasOneWriter {
-		return false
-	}
-
-	// Exempt: no check can tell that only gossip is lost.
-	followsHeartbeats := e.kind != byExternal && e.kind != byUncheckedSet
-	if followsHeartbeats && !o.replies(e.cluster) {
-		return slices.ContainsFunc(e.exports, func(other *export) bool {
-			isHeard := !o.fault.separates(localCluster, other.cluster)
-			return isHeard || o.replies(other.cluster) || o.isChecked(other)
-		})
-	}
-
-	// Exempt: a load balancer may accept connections for a dead cluster, so it stands by behind equally near ones.
-	isProven := o.isChecked(e) && slices.Contains([]pathKind{byTunnel, byNodePort, byExternal}, e.kind)
-	reachesPods := e.kind == byEndpoint && !o.hasPolicy
-	hasRival := slices.ContainsFunc(e.exports, func(other *export) bool {
-		return other != e && o.clusters[other.cluster].Locality.Region == o.clusters[e.cluster].Locality.Region
-	})
-	isDemoted := o.fault.kind != cutOffGossip && len(o.clusters) > 2 && !isProven && !reachesPods
-	return isDemoted && hasRival
-}
-
-// replies reports whether the watcher reaches anything in a cluster whose gossip alone is lost.
-func (o *oracle) replies(cluster int) bool {
-	return slices.ContainsFunc(o.exportsOf(cluster), func(e *export) bool {
-		if e.kind == byEndpoint {
-			return !o.hasPolicy
-		}
-		return o.isChecked(e) && e.kind != byExternal
-	})
-}
-
-// losesFamily reports whether a fault takes all addresses of an IP family from an export, if only for a moment before the others.
-func (o *oracle) losesFamily(e *export, isIPv4 bool) bool {
-	return !slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool { return addr.Is4() == isIPv4 && !o.fault.breaks(e, addr) })
+func (o *oracle) isWorking(e *export) bool {
+	return slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool { return o.isUsable(e, addr) })
 }

@@ -35,16 +35,16 @@ import (
 const (
 	reportedWithin = 30 * time.Second
 	apiAddress     = "10.0.0.1:8080"
-	// agentsNode is a site of its own in the network, so that it can be cut off from the watcher.
-	agentsNode = "node-1"
 )
+
+func (s *simulation) isAgentStale() bool { return s.agents[0].isStale() }
 
 func (s *simulation) logger() *slog.Logger { return slog.New(slog.NewTextHandler(&s.log, nil)) }
 
 // reporters returns the parts of the local watcher that report.
 func (w *watcher) reporters(host *simnet.Host, source answer.Source, d *answer.Decider, p *probe.Prober) []func(context.Context) error {
 	checker := &agents.Checker{
-		Zone: "global", Agents: func() []agents.Agent { return []agents.Agent{{Node: agentsNode}} }, Exchange: w.simulation.queryAgent,
+		Zone: "global", Agents: func() []agents.Agent { return []agents.Agent{{Node: agentsNode(0)}} }, Exchange: w.simulation.queryAgent,
 	}
 	state := func() status.State {
 		return status.State{
@@ -60,11 +60,11 @@ func (w *watcher) reporters(host *simnet.Host, source answer.Source, d *answer.D
 }
 
 func (s *simulation) queryAgent(ctx context.Context, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
-	if !s.hasAgent.Load() {
+	if !s.hasAgents.Load() {
 		return nil, context.DeadlineExceeded
 	}
 	recorder := dnstest.NewRecorder(&test.ResponseWriter{})
-	_, err := s.agent.ServeDNS(ctx, recorder, query)
+	_, err := s.agents[0].handler.ServeDNS(ctx, recorder, query)
 	return recorder.Msg, err
 }
 
@@ -106,6 +106,9 @@ func (o *oracle) requireTrueReports() {
 	require.Equal(o.t, o.isAgentStale(), hasCode(report.Problems, finding.AgentsStale))
 
 	for _, n := range o.names {
+		if n.agent != o.agents[0] {
+			continue // it follows the other watcher
+		}
 		var e answer.Explanation
 		if refusal := o.get("explain?name="+string(n.key()), &e); refusal != "" {
 			require.Contains(o.t, refusal, "exceeds its quota")
@@ -147,10 +150,10 @@ func (o *oracle) requireSameAddresses(n name, e *answer.Explanation) {
 
 // isUnusable reports whether clients get no address, or only dead ones that the watcher can know of.
 func (o *oracle) isUnusable(n name) bool {
-	got, fault := o.resolve(n), o.active.Load()
+	got := o.resolve(n)
 	return !slices.ContainsFunc(n.exports, func(e *export) bool {
 		return slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool {
-			mayWork := !fault.breaks(e, addr) || o.deadline(e, addr) == never
+			mayWork := !o.faults().breaks(e, addr) || o.deadline(e, addr) == never
 			return got[addr] && mayWork
 		})
 	})
@@ -164,7 +167,7 @@ func (o *oracle) isNamed(report *api.Status, n name) bool {
 
 	// Without a check, the watcher cannot tell a lost cluster from lost gossip, so it can only call the service unconfirmed.
 	hasOnlyHeartbeats := slices.ContainsFunc(n.exports, func(e *export) bool {
-		return o.active.Load().breaks(e, e.addrs[0]) && o.deadline(e, e.addrs[0]) == outByHeartbeats
+		return o.faults().breaks(e, e.addrs[0]) && o.deadline(e, e.addrs[0]) == outByHeartbeats
 	})
 	return slices.ContainsFunc(report.Notes, func(p api.Problem) bool {
 		isUnconfirmed := hasOnlyHeartbeats && p.Code == finding.ServiceUnconfirmed
@@ -176,6 +179,49 @@ func (o *oracle) isNamed(report *api.Status, n name) bool {
 		isListed := regexp.MustCompile(fmt.Sprint(n.namespace, "/s", n.number, `\b`)).MatchString(p.Text)
 		return isAboutOutage && (isFull || isListed)
 	})
+}
+
+// requireReportsOfLimits is for the faults that move no traffic, or too much, because the watcher cannot tell two causes apart.
+func (o *oracle) requireReportsOfLimits() {
+	report := o.status()
+	for cluster := 1; cluster < len(o.clusters); cluster++ {
+		ev, c := o.evidence[cluster], o.clusters[cluster]
+		hasProblem := func(matches func(api.Problem) bool) bool {
+			return slices.ContainsFunc(report.Problems, func(p api.Problem) bool { return p.Cluster == c.Name && matches(p) })
+		}
+
+		stopped := map[string]bool{}
+		for _, p := range ev.pods {
+			if p.effect == drops || p.effect == refuses && p.isAccepting() {
+				stopped[p.namespace] = true
+			}
+		}
+		if len(stopped) > 1 && ev.isHeard() && !o.hasRestarted {
+			isStopped := func(p api.Problem) bool { return p.Code == finding.PodsStopped }
+			require.True(o.t, hasProblem(isStopped), "the Pods of %s have stopped: %+v", c.Name, report.Problems)
+		}
+
+		isOut := true
+		for _, n := range o.names {
+			for e, addr := range n.addresses {
+				if e.cluster != cluster || n.agent != o.agents[0] {
+					continue
+				}
+				isOut = isOut && n.mustBeOut[addr]
+
+				isWorkingUDP := e.kind != byEndpoint && !e.isChecked() && !o.faults().breaks(e, addr)
+				if isWorkingUDP && ev.isHeard() && n.before[addr] && !clustersOf(o.resolve(n))[cluster] {
+					require.True(o.t, hasProblem(func(api.Problem) bool { return true }), "%s has left %s: %+v", n.text, c.Name, report.Problems)
+				}
+			}
+		}
+
+		i := slices.IndexFunc(report.Clusters, func(row api.Cluster) bool { return row.Name == c.Name })
+		isAllFailing := !ev.own().has(func(p port) bool { return !p.effect.fails() })
+		if isOut && isAllFailing && len(ev.own()) > 0 {
+			require.NotEqual(o.t, api.Up, report.Clusters[i].State, c.Name)
+		}
+	}
 }
 
 // requireOneLine is for a lost cluster. Names that only its heartbeats can move follow much later, with a line of their own.
@@ -215,13 +261,13 @@ func (o *oracle) breakLocalCluster() {
 	o.requireTrueReports()
 
 	set(false)
-	time.Sleep(time.Minute + 2*o.round)
+	time.Sleep(time.Minute + 2*o.furtherRounds())
 	o.requireHealthyReports()
 }
 
 // cutOffAgent drops its packets, and returns when it has noticed that.
 func (o *oracle) cutOffAgent(isCut bool) {
-	o.network.Change(agentsNode, o.clusters[localCluster].Name, func(p *simnet.Path) { p.Cut = isCut })
+	o.network.Change(agentsNode(0), o.clusters[localCluster].Name, func(p *simnet.Path) { p.Cut = isCut })
 	for began := time.Now(); isCut && !o.isAgentStale(); time.Sleep(time.Second) {
 		require.Less(o.t, time.Since(began), reportedWithin+interval)
 	}
@@ -232,13 +278,13 @@ func (o *oracle) limitImports(isLimited bool) {
 	if isLimited {
 		rules.Rules = []part.ImportRule{{Clusters: []string{"*"}, Services: 1}}
 	}
-	require.NoError(o.t, o.watchers[localCluster].Load().SetImport(rules))
+	require.NoError(o.t, o.leader().SetImport(rules))
 	require.Equal(o.t, isLimited && len(o.services) > 1, hasCode(o.status().Notes, finding.QuotaExceeded))
 }
 
 func (o *oracle) refuseVirtualIPs(areRefused bool) {
 	o.lacksVirtualIPs.Store(areRefused)
 	if !o.hasKubernetes {
-		o.setVirtualIPs(o.watchers[localCluster].Load(), nil)
+		o.setVirtualIPs(o.leader(), nil)
 	}
 }

@@ -73,7 +73,7 @@ func (o *oracle) requireAllShares() {
 func (o *oracle) requireSharesOfSurvivors() {
 	for _, n := range o.names {
 		survivors := slices.DeleteFunc(slices.Clone(n.exports), func(e *export) bool {
-			return o.fault.breaks(e, e.addrs[0]) && o.deadline(e, e.addrs[0]) != never
+			return o.faults().breaks(e, e.addrs[0]) && o.deadline(e, e.addrs[0]) != never
 		})
 		if len(survivors) > 0 && len(survivors) < len(n.exports) {
 			o.requireShares(n, survivors)
