@@ -35,6 +35,15 @@ func TestSingleWritersFollowTheTable(t *testing.T) {
 	publish("north", "db", 0)
 	require.Equal(t, []discovery.Key{"cache.shop"}, exportedBy("east"))
 
+	publish("north", "db", 2)
+	publish("east", "queue", 0)
+	publish("north", "queue", 1)
+	for range 20 { // in any order of a map
+		require.Equal(t, []discovery.Key{"cache.shop", "db.shop", "queue.shop"}, exportedBy("east"))
+	}
+	publish("north", "db", 0)
+	publish("north", "queue", 0)
+
 	// A cluster's own record makes the journal incomplete.
 	table.Apply("south", discovery.Update{Cluster: &discovery.Cluster{Name: "south"}, Whole: true}, version)
 	require.Empty(t, exportedBy("east"))

@@ -103,3 +103,38 @@ func TestAsRouted(t *testing.T) {
 		})
 	}
 }
+
+// TestHeldPrimary has a primary in east that fails its checks, but keeps its clients.
+func TestHeldPrimary(t *testing.T) {
+	w := source{exports: []export{{cluster: "east", failsCheck: true, isHeld: true}, {cluster: "north", priority: 1}}}.world()
+
+	for _, tt := range []struct {
+		name         string
+		world        serving.World
+		without      []string
+		want         []backend
+		wantServedBy []string
+	}{
+		{
+			name:  "it gets the traffic, and reports call it unreachable",
+			world: w,
+			want:  []backend{{cluster: "east", share: 1, obstacle: serving.Unreachable}, {cluster: "north"}},
+		},
+		{
+			name:  "its assumed loss moves the traffic",
+			world: w, without: []string{"east"},
+			want: []backend{{cluster: "east", obstacle: serving.Lost}, {cluster: "north", share: 1}}, wantServedBy: []string{"north"},
+		},
+		{
+			name:  "once healed, it serves",
+			world: w.Healed(),
+			want:  []backend{{cluster: "east", share: 1}, {cluster: "north"}}, wantServedBy: []string{"east"},
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			got := tt.world.Decide(serving.Query{Name: global, Port: tcp80, Without: tt.without})
+			requireBackends(t, tt.want, got)
+			require.Equal(t, tt.wantServedBy, got.ServedBy())
+		})
+	}
+}

@@ -119,6 +119,46 @@ func TestOrder(t *testing.T) {
 			want: []string{"north"},
 		},
 		{
+			name:   "a primary that fails but keeps its clients is tried first, and its standby next",
+			source: source{exports: []export{{cluster: "north", priority: 1}, {cluster: "east", failsCheck: true, isHeld: true}}},
+			want:   []string{"east", "north"},
+		},
+		{
+			name: "that is also so with a failover delay",
+			source: source{
+				exports: []export{{cluster: "north", priority: 1}, {cluster: "east", failsCheck: true, isHeld: true, delay: time.Minute}},
+			},
+			want: []string{"east", "north"},
+		},
+		{
+			name: "a primary that has left comes after a standby that keeps its clients",
+			source: source{
+				exports: []export{{cluster: "east", failsCheck: true}, {cluster: "north", priority: 1, failsCheck: true, isHeld: true}},
+			},
+			want: []string{"north", "east"},
+		},
+		{
+			name: "a drained one that keeps its clients ranks as drained",
+			source: source{
+				exports: []export{
+					{cluster: "east", failsCheck: true, isHeld: true, isDrained: true},
+					{cluster: "north", priority: 1, pods: noneServing},
+					{cluster: "south", priority: 2},
+				},
+			},
+			want: []string{"south", "east", "north"},
+		},
+		{
+			name: "only failed checks are excused, and not an ejection",
+			source: source{
+				exports: []export{
+					{cluster: "east", failsCheck: true, isHeld: true, observed: serving.Failing},
+					{cluster: "north", priority: 1},
+				},
+			},
+			want: []string{"north", "east"},
+		},
+		{
 			name:   "a rule's standbys follow its destinations, in the order of the rule",
 			source: source{exports: []export{{cluster: "west"}, {cluster: "east"}, {cluster: "north"}}},
 			route:  []httprule.Destination{{Cluster: "north"}, {Cluster: "west"}, {Cluster: "east", Weight: 1}},

@@ -47,6 +47,7 @@ func TestRankingSummary(t *testing.T) {
 		bestRank         serving.Rank
 		usesTunnel       bool
 	}
+	drainedAndHeld := export{isDrained: true, isHeld: true}.build("")
 
 	for _, tt := range []struct {
 		name     string
@@ -63,6 +64,16 @@ func TestRankingSummary(t *testing.T) {
 			name:     "a drained cluster can serve, but is not usable",
 			backends: []serving.Backend{{Cluster: "west", Share: 1, Obstacle: serving.Drained, Direct: true}},
 			want:     summary{servedBy: []string{"west"}, bestRank: serving.RankDrained},
+		},
+		{
+			name:     "a drained cluster that keeps its clients ranks as drained",
+			backends: []serving.Backend{{Cluster: "east", Obstacle: serving.Unreachable, Export: &drainedAndHeld}},
+			want:     summary{bestRank: serving.RankDrained, usesTunnel: true},
+		},
+		{
+			name:     "a backend without an export keeps no clients",
+			backends: []serving.Backend{{Cluster: "west", Obstacle: serving.Unreachable, Direct: true}},
+			want:     summary{bestRank: serving.RankUnreachable},
 		},
 		{
 			name:     "a cluster that holds its clients ranks first, although they have an outage",

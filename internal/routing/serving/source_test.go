@@ -48,6 +48,7 @@ type export struct {
 	failsCheck bool // on all ports
 	downPorts  []serving.Port
 	isPathDown bool // by other evidence than its own check
+	isHeld     bool // the watcher has no proof yet that its fault is its own
 	freshness  locality.Freshness
 
 	isDrained   bool
@@ -166,8 +167,8 @@ func (e export) build(subset string) serving.Export {
 	return serving.Export{
 		Candidate: locality.Candidate{
 			Cluster: e.cluster, Locality: discovery.Locality{Region: cmp.Or(e.region, "us")}, Ready: count.ready, Total: count.total,
-			Reach: via.reach, Gateway: gateway, Health: pathhealth.Health{IsDown: e.isPathDown}, Freshness: e.freshness,
-			Spare: e.isDrained, Priority: e.priority, Holds: e.delay > 0 && !e.isDelayOver,
+			Reach: via.reach, Gateway: gateway, Health: pathhealth.Health{IsDown: e.isPathDown, KeepsClients: e.isHeld},
+			Freshness: e.freshness, Spare: e.isDrained, Priority: e.priority, Holds: e.delay > 0 && !e.isDelayOver,
 		},
 		Service: &record,
 		Ready:   count.ready, Serving: count.ready - count.notServing, Total: count.total,
