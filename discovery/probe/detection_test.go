@@ -113,6 +113,9 @@ func swallowing(t *testing.T, well netip.AddrPort) (g gateway, dial DialFunc) {
 // back. That it is down in time is asserted where time can be: see
 // TestTargetDownAndUp. Here it is logged.
 func TestFailureDetectionTime(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds on the real clock")
+	}
 	a := newAuthority(t)
 	fine := a.server(t, "gw.example", time.Hour, 0)
 	swallowed, dial := swallowing(t, serve(t, silent))

@@ -1,6 +1,7 @@
 package probe
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"testing"
@@ -240,6 +241,7 @@ func TestStoppedNamespacesAreReported(t *testing.T) {
 		gossip, endpoints pathhealth.State
 		stopped, earlier  []string
 		sample            []result
+		role              pathhealth.Role // of the sample; Endpoint by default
 		want              []string
 	}{
 		{name: "several are reported while gossip works", gossip: up, endpoints: silent, stopped: two, want: two},
@@ -248,13 +250,14 @@ func TestStoppedNamespacesAreReported(t *testing.T) {
 		{name: "they stay while new Pods never reply", gossip: up, endpoints: silent, earlier: two, sample: neverReplies, want: two},
 		{name: "they end when a UDP Pod refuses as it should", gossip: up, endpoints: up, earlier: two, sample: refuses},
 		{name: "they end when a Pod accepts", gossip: up, endpoints: up, earlier: two, sample: passes},
+		{name: "it may be a spare", gossip: up, endpoints: up, earlier: two, sample: passes, role: pathhealth.SpareEndpoint},
 		{name: "they end with gossip", gossip: down, endpoints: undecided, earlier: two},
 		{name: "they end when the Pods are out", gossip: undecided, endpoints: down, earlier: two},
 		{name: "they end with the last export on the shared network", gossip: up, endpoints: pathhealth.NotChecked, earlier: two},
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
-			pod, gossip := newProbe(pathhealth.Endpoint), newProbe(pathhealth.GossipAddress)
+			pod, gossip := newProbe(cmp.Or(tc.role, pathhealth.Endpoint)), newProbe(pathhealth.GossipAddress)
 			observeAll(gossip, passed)
 			for _, r := range tc.sample {
 				observeAll(pod, pod.countAsSample(r))

@@ -369,3 +369,45 @@ func TestHostsAndEmptyEntriesForAgents(t *testing.T) {
 		require.Empty(t, got.Clusters, "a cluster without states has no entry")
 	})
 }
+
+// TestWhichListedNameCounts has two listed host names for one TCP port. The state of x has changed later than that of y.
+func TestWhichListedNameCounts(t *testing.T) {
+	earlier, later := &State{Status: Up, Since: time.Unix(1, 0)}, &State{Status: Down, Since: time.Unix(2, 0)}
+	tests := []struct {
+		name         string
+		xListers     pathhealth.Listers
+		isXCondemned bool
+		wantX        bool
+	}{
+		{"a check counts for all namespaces", "tenant", false, true},
+		{"what is inferred counts for the same namespace", "shop", true, true},
+		{"it does not count for another", "tenant", true, false},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			listed := func(listers pathhealth.Listers, state *State) *targetProbe {
+				origin := &pathhealth.Origin{Listers: listers}
+				return &targetProbe{target: &Target{Port: 80}, state: state, observed: pathhealth.Observation{Origin: origin}}
+			}
+			x, y := listed(tc.xListers, later), listed("shop", earlier)
+			x.isCondemned = tc.isXCondemned
+			require.Equal(t, tc.wantX, new(groupSnapshot).supersedes(x, y))
+		})
+	}
+}
+
+func TestSnapshotHasStoppedNamespaces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pods := []checkedPort{
+			{at: "10.0.0.1:80", role: pathhealth.Endpoint, results: stops}, {at: "10.0.0.2:80", role: pathhealth.Endpoint, results: stops},
+		}
+		p := checkedCluster{ports: pods, heartbeat: pathhealth.HeartbeatRecent}.record(t)
+		want := []string{"bank", "shop"}
+		for i, probe := range p.groups["east"].probes {
+			probe.observed.Namespace = want[i]
+		}
+
+		_, coverage := publishEast(p).Verdict("east")
+		require.Equal(t, want, coverage.StoppedNamespaces)
+	})
+}

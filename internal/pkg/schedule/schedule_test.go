@@ -261,3 +261,67 @@ func TestHastenedTargetsGoFirst(t *testing.T) {
 		})
 	}
 }
+
+func TestHasten(t *testing.T) {
+	tests := []struct {
+		name             string
+		addresses, added int // of 2,000 ports, and the ports that are new at the first address
+		wantCrowded      bool
+	}{
+		{name: "beyond the rate of the group", addresses: 2000},
+		{name: "at a crowded address", addresses: 1, wantCrowded: true},
+		{name: "at a crowded address, beyond the rate of the group", addresses: 100, wantCrowded: true},
+		{name: "before new ports", addresses: 1, added: 1000, wantCrowded: true},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newWorld(1)
+			for i := range 2000 {
+				w.add(0, 0, i%tt.addresses, schedule.Failed)
+			}
+			for slices.ContainsFunc(w.targets, func(t *target) bool { return len(t.starts) == 0 }) {
+				w.run(period)
+			}
+			for range tt.added {
+				w.add(0, 0, 0, schedule.Failed)
+			}
+			hastened := slices.MaxFunc(w.targets[:2000], func(a, b *target) int { return a.starts[0].Compare(b.starts[0]) })
+			require.Equal(t, tt.wantCrowded, hastened.turn.IsCrowded())
+
+			for range 3 {
+				before := len(hastened.starts)
+				hastened.turn.Hasten(w.now)
+				w.run(2 * period)
+				require.Greater(t, len(hastened.starts), before, "it is checked soon, each time")
+			}
+		})
+	}
+
+	t.Run("the limit of an address still holds", func(t *testing.T) {
+		w := newWorld(1)
+		for range 100 {
+			w.add(0, 0, 0, schedule.Failed)
+		}
+
+		const periods = 10
+		for range periods {
+			for _, port := range w.targets {
+				port.turn.Hasten(w.now)
+			}
+			w.run(period)
+		}
+		w.requireRates(t, periods, 2)
+	})
+
+	t.Run("it leaves a running check alone, and delays no recheck", func(t *testing.T) {
+		w := newWorld(1)
+		port := w.add(0, 0, 0, schedule.InDoubt)
+		require.Equal(t, []*target{port}, w.Start(w.now))
+		port.turn.Hasten(w.now)
+		require.Empty(t, w.Start(w.now))
+
+		port.turn.Finish(schedule.InDoubt, w.now)
+		port.turn.Hasten(w.now.Add(period))
+		require.Equal(t, []*target{port}, w.Start(w.now))
+	})
+}
