@@ -359,3 +359,8 @@ func TestCondemns(t *testing.T) {
 		})
 	}
 }
+
+func TestPathLostForAllCondemnsAnyListers(t *testing.T) {
+	j := judge(Input{}, []Observation{port(shopWeb, stopped), port(bankAPI, stopped)})
+	require.True(t, j.Condemns(new(portAt(node, Origin{Owner: "shop", Listers: "bank,shop"}, unchecked))))
+}

@@ -27,6 +27,10 @@ func TestRefusalsForTheDead(t *testing.T) {
 	closedEarlier := refusesAfter(secondsAgo(50))
 	refusedOnce := refusesAfter(secondsAgo(6))
 	refusedOnce.IsDown = false
+	sendsErrors := replies
+	sendsErrors.IsDown = true
+	refusedLongAgo := stoppedLongAgo // and has been silent since
+	refusedLongAgo.IsRefused, refusedLongAgo.IsDown = true, true
 
 	type verdicts struct{ path, endpoints, cluster State }
 	tests := []struct {
@@ -79,6 +83,24 @@ func TestRefusalsForTheDead(t *testing.T) {
 			want:      verdicts{path: Up, endpoints: Up, cluster: Up},
 		},
 		{
+			name:      "that is so even if it then fails its check",
+			heartbeat: HeartbeatStopped,
+			ports:     []Observation{port(shopWeb, sendsErrors), port(pod, alwaysRefused)},
+			want:      verdicts{path: Up, endpoints: Up, cluster: Up},
+		},
+		{
+			name:      "a Pod that fell silent long before has not stopped with its cluster",
+			heartbeat: HeartbeatStopped,
+			ports:     []Observation{port(shopWeb, closed), port(pod, refusedLongAgo)},
+			want:      verdicts{path: Silent, endpoints: Undecided, cluster: Down},
+		},
+		{
+			name:      "nor is such a gateway a witness for those that await their turn",
+			heartbeat: HeartbeatStopped, takesTurns: true,
+			ports: []Observation{port(shopWeb, closed), port(bankAPI, refusedLongAgo), port(shopCart, repliedAt(secondsAgo(100)))},
+			want:  verdicts{path: Up, cluster: Up},
+		},
+		{
 			name:      "an external server or a gossip address that accepts is not of the cluster",
 			heartbeat: HeartbeatStopped,
 			ports:     []Observation{port(externalDB, replies), port(gossip, onlyAccepts), port(pod, closed)},
@@ -128,6 +150,23 @@ func TestNewWatcherTakesNothingOutThatRefuses(t *testing.T) {
 	require.Equal(t, Undecided, got.Cluster)
 }
 
+func TestRefusalsThatStayReplies(t *testing.T) {
+	alwaysRefused := refusesSince(secondsAgo(600))
+
+	t.Run("a watcher that has seen neither a heartbeat nor an accepted connection has seen nothing stop", func(t *testing.T) {
+		neverAccepted := stopped
+		neverAccepted.AcceptedAt = time.Time{}
+		got := judge(Input{Heartbeat: HeartbeatStopped}, []Observation{port(pod, alwaysRefused), port(shopWeb, neverAccepted)})
+		require.Equal(t, Undecided, got.Cluster)
+	})
+
+	t.Run("an external server does not share the fate of its cluster", func(t *testing.T) {
+		ports := []Observation{port(shopWeb, refusesAfter(secondsAgo(42))), port(externalDB, alwaysRefused)}
+		got := judge(Input{Heartbeat: HeartbeatStopped, LastHeartbeat: secondsAgo(40)}, ports)
+		require.Equal(t, Up, got.Paths[Path{Kind: External}].State)
+	})
+}
+
 // In each row, all was down before, and the ports are those of the path, of the sample and of gossip alike.
 func TestRefusalEndsVerdictOnlyAfterHeartbeat(t *testing.T) {
 	refused := refusesSince(secondsAgo(6))
@@ -147,8 +186,9 @@ func TestRefusalEndsVerdictOnlyAfterHeartbeat(t *testing.T) {
 			name:       "a port that had its last turn before the outage proves nothing",
 			takesTurns: true, checks: []Observation{refused, stopped, awaitsTurn}, want: Down,
 		},
+		{name: "unless ports take turns, any last check is recent enough", checks: []Observation{refused, stopped, awaitsTurn}, want: Up},
 		{
-			name:       "one that has had its turn since does",
+			name:       "a port that has had its turn since the outage proves its server",
 			takesTurns: true, checks: []Observation{refused, stopped, replies}, want: Up,
 		},
 	}
@@ -176,6 +216,8 @@ func TestStoppedNamespaces(t *testing.T) {
 	}
 	neverAccepted := refusesSince(secondsAgo(600))
 	neverAccepted.IsDown = true
+	refusedOnce := refusesAfter(secondsAgo(6))
+	refusedOnce.IsDown = false
 
 	tests := []struct {
 		name  string
@@ -190,6 +232,11 @@ func TestStoppedNamespaces(t *testing.T) {
 		{
 			name:  "Pods that have never accepted or replied have not stopped",
 			ports: []Observation{podOf("shop", stopped), podOf("bank", neverReplied), podOf("voice", neverAccepted)},
+			want:  []string{"shop"},
+		},
+		{
+			name:  "nor has a Pod that has refused only once",
+			ports: []Observation{podOf("shop", stopped), podOf("bank", refusedOnce)},
 			want:  []string{"shop"},
 		},
 		{

@@ -149,6 +149,7 @@ func TestEqual(t *testing.T) {
 			{IsFirstRound: true},
 			{Failures: httpsOnly},
 			{Inherited: httpsOnly},
+			{Held: map[string]bool{"db.shop": true}},
 		}
 	}
 	for i, a := range verdicts() {
@@ -181,4 +182,8 @@ func TestListersAreInheritedInTheFirstRound(t *testing.T) {
 		require.Equal(t, want, v.DownOnlyFor)
 	}
 	require.Equal(t, Listers("shop"), earlier.DownOnlyFor[node], "verdicts are immutable")
+
+	v := &ClusterVerdict{IsFirstRound: true, DownOnlyFor: map[netip.Addr]Listers{node: "bank"}}
+	v.Inherit(&ClusterVerdict{})
+	require.Equal(t, Listers("bank"), v.DownOnlyFor[node], "an earlier verdict may have none")
 }
