@@ -278,8 +278,8 @@ stress: ## simulate the tunnel under random clients and faults for SEEDS (10000)
 	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS) -partial-seeds 32
 
 # The code that decides whether a cluster gets traffic, and in which order.
-MUTATED ?= internal/model/liveness internal/model/pathhealth internal/routing/route internal/routing/serving \
-  $(patsubst %,discovery/probe/%.go,target_probe states sample) \
+MUTATED ?= internal/model/liveness internal/model/pathhealth internal/routing/hold internal/routing/route internal/routing/serving \
+  $(patsubst %,discovery/probe/%.go,target_probe states sample order interruption history) \
   $(patsubst %,discovery/locality/%.go,candidate decision eligibility shares spill distribute tiers band pick verdict reason text) \
   $(patsubst %,discovery/answer/%.go,decision candidate latency plan family port tunnel_exports)
 

@@ -50,3 +50,13 @@ func TestFindsWhatTestsMiss(t *testing.T) {
 	}
 	require.Equal(t, []string{"isStrict → true", "n < 10 → <="}, got)
 }
+
+func TestFindQuickTests(t *testing.T) {
+	const out = `--- PASS: TestQuick (0.09s)
+    --- PASS: TestQuick/row (0.01s)
+--- PASS: TestSlow (0.10s)
+--- PASS: TestParallel (0.00s)
+    --- PASS: TestParallel/waits (3.50s)
+`
+	require.Equal(t, []string{"TestQuick"}, findQuickTests([]byte(out)))
+}

@@ -129,8 +129,21 @@ func (p *testedPackage) build(sources map[string][]byte) error {
 
 func (p *testedPackage) binary() string { return filepath.Join(p.scratch, "tests") }
 
-// quickTest matches the result of a test that takes less than a tenth of a second.
-var quickTest = regexp.MustCompile(`(?m)^--- PASS: (\w+) \(0\.0\ds\)$`)
+// passedTest matches the result of a test or subtest, with the name of the top-level test and the seconds.
+var passedTest = regexp.MustCompile(`(?m)^ *--- PASS: (\w+)\S* \(([\d.]+)s\)$`)
+
+// findQuickTests returns the tests that take less than a tenth of a second. The time of a test omits its parallel subtests.
+func findQuickTests(out []byte) []string {
+	var all, slow []string
+	for _, match := range passedTest.FindAllStringSubmatch(string(out), -1) {
+		name, seconds := match[1], match[2]
+		all = append(all, name)
+		if !strings.HasPrefix(seconds, "0.0") {
+			slow = append(slow, name)
+		}
+	}
+	return slices.DeleteFunc(slices.Compact(all), func(name string) bool { return slices.Contains(slow, name) })
+}
 
 // timeTests runs the tests without a mutant, to find the quick ones and the timeout.
 func (p *testedPackage) timeTests() error {
@@ -142,11 +155,7 @@ func (p *testedPackage) timeTests() error {
 	}
 	p.timeout = 5*time.Since(began) + 5*time.Second
 
-	var names []string
-	for _, match := range quickTest.FindAllSubmatch(out, -1) {
-		names = append(names, string(match[1]))
-	}
-	p.quickTests = "^(" + strings.Join(names, "|") + ")$"
+	p.quickTests = "^(" + strings.Join(findQuickTests(out), "|") + ")$"
 
 	if !p.survives(noMutant) { // or every mutant would count as caught
 		return fmt.Errorf("the tests of %s fail if the quick ones run by themselves: make them independent of each other", p.dir)
@@ -168,8 +177,9 @@ func (p *testedPackage) run(id int, flag string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), p.timeout)
 	defer cancel()
 
+	// Parallel tests mostly wait for the real clock, so more of them can run than there are cores.
+	tests := exec.CommandContext(ctx, p.binary(), "-test.short", "-test.failfast", "-test.parallel=8", flag)
 	// A property test that fails would otherwise shrink its input for 30 s, and save it in the package's directory.
-	tests := exec.CommandContext(ctx, p.binary(), "-test.short", "-test.failfast", flag)
 	tests.Env = append(os.Environ(), "ISTHMUS_MUTANT="+strconv.Itoa(id), "RAPID_SEED=1", "RAPID_SHRINKTIME=0s", "RAPID_NOFAILFILE=true")
 	tests.Dir = p.dir
 	out, err := tests.CombinedOutput()
