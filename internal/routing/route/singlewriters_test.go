@@ -14,7 +14,8 @@ func TestSingleWritersFollowTheTable(t *testing.T) {
 	version := discovery.Version{Epoch: 1}
 	publish := func(cluster, name string, priority uint32) {
 		version.Epoch++
-		s := &discovery.Service{Namespace: "shop", Name: name, Kind: discovery.KindClusterIP, Failover: &discovery.Failover{Priority: priority}}
+		s := &discovery.Service{Namespace: "shop", Name: name, Kind: discovery.KindClusterIP}
+		s.Failover = &discovery.Failover{Priority: priority}
 		table.Apply(cluster, discovery.Update{Services: []*discovery.Service{s}}, version)
 	}
 	var writers route.SingleWriters
