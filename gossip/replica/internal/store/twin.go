@@ -46,8 +46,11 @@ func (c *cluster) recordChallenge(h *part.Head) {
 func checkTwin(current *state, h *part.Head) error {
 	stored, incoming := TenureOf(current.head.Head), TenureOf(h.Head)
 
+	// A cluster cannot take an epoch while its API server is down. Its term ends with the challenge, and its heartbeats say so.
+	ignoresChallenge := current.challenge.isLost() && !current.head.Leaderless
+
 	// cluster.lastSeen does not show whether the stored head's cluster is alive, because both twins renew it.
-	isStoredUnreachable := liveness.IsSilent(time.Since(current.receivedAt)) || current.challenge.isLost()
+	isStoredUnreachable := liveness.IsSilent(time.Since(current.receivedAt)) || ignoresChallenge
 	isEitherRetired := current.head.Retired || h.Retired
 	mayReplace := isStoredUnreachable || isEitherRetired || incoming.HasPriorityOver(stored)
 	if mayReplace && h.Epoch > current.head.Epoch {
