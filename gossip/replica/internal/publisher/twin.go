@@ -81,10 +81,10 @@ func (n *Name) takenByTwin() error {
 	return &TakenError{twin.conflict, remedy}
 }
 
-// awaitedTwin returns the latest head of a twin that has the name and was seen alive, or nil, and the age of that head.
+// awaitedTwin returns the latest head of a twin that has the name, was seen alive and still is, or nil, and the age of that head.
 func (n *Name) awaitedTwin() (head *part.Head, silence time.Duration) {
 	twin := n.lastTwin()
-	if !twin.wasSeenAlive() || n.takenByTwin() == nil {
+	if !twin.wasSeenAlive() || !twin.isAlive() || n.takenByTwin() == nil {
 		return nil, 0
 	}
 	return twin.conflict.Head, time.Since(twin.seenAt)
