@@ -126,6 +126,7 @@ func (p *Prober) finishJob(j job, r result) (state *State, shouldLog bool) {
 
 	probe := j.probe
 	before := *probe
+	probe.history.isAwaited = false
 	isSample := !probe.isGateway()
 	if isSample {
 		r = probe.countAsSample(r)

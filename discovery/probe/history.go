@@ -23,7 +23,6 @@ type history struct {
 // recordHistory notes a check whose result is in the probe's state.
 func (p *targetProbe) recordHistory(began time.Time) {
 	h := &p.history
-	h.isAwaited = false
 	if p.isPassing {
 		h.passes = [2]time.Time{h.passes[1], began}
 		h.hasEverPassed = true
@@ -51,7 +50,7 @@ func (p *Prober) Histories(cluster string) (all pathhealth.Histories) {
 	all.TakeTurns = g.takesTurns()
 	all.Ports = make([]pathhealth.History, 0, len(g.probes))
 	for _, probe := range g.probes {
-		if !probe.observed.HasNoRoute {
+		if canBeChecked := !probe.state.Impossible() || probe.isFailing(); canBeChecked { // the loss of a route is a failure
 			all.Ports = append(all.Ports, probe.exportHistory(p.health))
 		}
 	}

@@ -34,8 +34,8 @@ func TestHistory(t *testing.T) {
 		{name: "a failure clears them", results: []result{passed, passed, refused}, want: summary{hasEverPassed: true, isFailing: true}},
 		{
 			name:    "a local error is no result",
-			results: []result{passed, outOfFiles},
-			want:    summary{passes: [2]int{0, 1}, hasEverPassed: true},
+			results: []result{refused, outOfFiles},
+			want:    summary{isFailing: true},
 		},
 		{
 			name:    "the failure is the run that has taken the port down",
@@ -85,9 +85,13 @@ func TestHistory(t *testing.T) {
 
 func TestHistoriesOfCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80"}, {at: "10.0.0.2:80", results: []result{missingRoute}}}}
+		c := checkedCluster{ports: []checkedPort{
+			{at: "10.0.0.1:80"},
+			{at: "10.0.0.2:80", results: []result{missingRoute}},
+			{at: "10.0.0.3:80", results: []result{passed, outOfFiles}},
+		}}
 		p := c.record(t)
-		require.Len(t, p.Histories("east").Ports, 1, "a port without a route cannot be checked")
+		require.Len(t, p.Histories("east").Ports, 1, "a local error keeps the others from being checked")
 		require.False(t, p.Histories("east").TakeTurns)
 		require.Zero(t, p.Histories("gone"))
 

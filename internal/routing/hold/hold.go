@@ -39,7 +39,8 @@ type exportKey struct {
 
 // fault is what is known of an export that fails.
 type fault struct {
-	since time.Time
+	// firstFailed is the first failed check of an inferred failure. A later check of another port may complete its proof.
+	firstFailed time.Time
 	// proven is the severity up to which the fault is the export's own. It is held while it fails worse.
 	proven severity
 	isHeld bool
@@ -88,7 +89,7 @@ func (k *Keeper) Retry(view *route.View, table *discovery.Table, now time.Time) 
 }
 
 func (k *Keeper) judge(view *route.View, table *discovery.Table, services []discovery.Key, earlier map[exportKey]fault, now time.Time) {
-	p := newProver(k.Checks, view)
+	p := newProver(k.Checks, view, now)
 	var routes []route.Route
 	table.Visit(services, func(e *discovery.Entry) bool {
 		if !route.MayHaveOneWriter(e) {
@@ -103,13 +104,10 @@ func (k *Keeper) judge(view *route.View, table *discovery.Table, services []disc
 			}
 
 			key := exportKey{e.Key, routes[i].Cluster}
-			f, isKnown := earlier[key]
-			if !isKnown {
-				f.since = now
-			}
-			isOwn := severity <= f.proven || p.isOwnFault(export{e.Candidates[i], &routes[i]}, standbysOf(e, routes), f)
+			f := earlier[key]
+			isOwn := severity <= f.proven || p.isOwnFault(export{e.Candidates[i], &routes[i]}, standbysOf(e, routes), &f)
 			if isOwn {
-				f.proven = severity
+				f = fault{proven: severity}
 			}
 			f.isHeld = !isOwn
 			k.faults[key] = f

@@ -1,6 +1,7 @@
 package hold_test
 
 import (
+	"fmt"
 	"net/netip"
 	"testing"
 	"time"
@@ -245,6 +246,24 @@ func TestSequences(t *testing.T) {
 			want:    "....L",
 		},
 		{
+			name:    "nor does it if a standby that it has seen passing misses a check just then",
+			primary: "- - -",
+			standby: "+  - ",
+			want:    "....L",
+		},
+		{
+			name:    "nor before the standby's first check",
+			primary: "- - -",
+			standby: " ",
+			want:    "....L",
+		},
+		{
+			name:    "a primary that has passed between two interruptions needs a new proof",
+			primary: "+---   + -",
+			standby: "+---++++  ",
+			want:    "...HHHHHHH", wantHastened: []string{"standby"},
+		},
+		{
 			name:    "it holds one whose standby fails too, and then needs the whole proof",
 			primary: "- - -     ",
 			standby: " - - - + +",
@@ -301,20 +320,12 @@ func TestStandbys(t *testing.T) {
 			want:         "......L",
 		},
 		{
-			name:      "one that failed a minute before the primary was down shares its fault, for as long as that lasts",
+			name:      "one that fails with the primary shares its fault, until it would have taken the standby out",
 			standbyIs: withOnlyUDP, step: 15 * time.Second,
 
-			primary:      "+  -------",
-			standbyOther: "+---------",
-			want:         ".....HHHHH",
-		},
-		{
-			name:      "one that failed earlier has a fault of its own",
-			standbyIs: withOnlyUDP, step: 15*time.Second + 1,
-
-			primary:      "+  ---",
+			primary:      "+-----",
 			standbyOther: "+-----",
-			want:         ".....L",
+			want:         "...HHL",
 		},
 		{
 			name:      "external servers do not stand for each other",
@@ -371,6 +382,14 @@ func TestInferredFailures(t *testing.T) {
 			primaryLost:  "      XX",
 			standby:      "+      +",
 			want:         "......HH", wantHastened: []string{"primaryOther"},
+		},
+		{
+			name:         "two gateways that fail one after the other complete one proof",
+			primary:      "+---     ",
+			primaryOther: "+     ---",
+			primaryLost:  "   XXXXXX",
+			standby:      "+    +   ",
+			want:         "...HHHHHL",
 		},
 		{
 			name:      "its failures prove the fault of a UDP primary",
@@ -557,5 +576,47 @@ func TestRetry(t *testing.T) {
 		keeper.Update(view, w.table, all, now)
 		keeper.Retry(view, discovery.NewTable(), now)
 		require.Empty(t, keeper.Held(), "it forgets exports that are gone")
+	}
+}
+
+// TestManySingleWriters has ten services whose primaries have all failed. Only another port of their standbys' node has passed since.
+func TestManySingleWriters(t *testing.T) {
+	tests := []struct {
+		name      string
+		takeTurns bool
+		wantHeld  int
+	}{
+		{name: "each waits for its own standby", wantHeld: 10},
+		{name: "where ports take turns, only eight do", takeTurns: true, wantHeld: 8},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newWatcher(timeline{primary: "+---", standbyOther: "+ +", takeTurns: tt.takeTurns})
+			var services []discovery.Key
+			for i := range uint16(10) {
+				for _, cluster := range []string{"primary", "standby"} {
+					s := *w.table.Service(cluster, db)
+					s.Name = fmt.Sprint("db", i)
+					if cluster == "standby" {
+						s.Ports = []discovery.Port{{Protocol: discovery.TCP, Port: 80, Gateway: 30000 + i}}
+						w.clusters[cluster].addPort(s.Name, fmt.Sprint("192.0.2.1:", 30000+i), 0, "+")
+						services = append(services, s.Key())
+					}
+					w.table.Apply(cluster, discovery.Update{Services: []*discovery.Service{&s}}, discovery.Version{Epoch: 2})
+				}
+			}
+
+			now := time.Unix(1e9, 0)
+			var states *discovery.GatewayStates
+			for step := range 4 {
+				now = now.Add(time.Second)
+				states = w.check(step, now)
+			}
+			keeper := hold.Keeper{Checks: w}
+			keeper.Update(w.view(states), w.table, services, now)
+
+			require.Len(t, keeper.Held()["primary"], tt.wantHeld)
+			require.Len(t, w.hastened, tt.wantHeld)
+		})
 	}
 }

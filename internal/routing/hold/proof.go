@@ -1,7 +1,9 @@
 package hold
 
 import (
+	"cmp"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
@@ -20,17 +22,20 @@ import (
 type prover struct {
 	checks Checks
 	view   *route.View
+	now    time.Time
 
 	clusters map[string]*results                 // read at their first use
 	awaited  map[string]map[pathhealth.Port]bool // by cluster, the ports whose next checks would complete a proof
 }
 
-func newProver(checks Checks, view *route.View) *prover {
-	return &prover{checks: checks, view: view, clusters: map[string]*results{}, awaited: map[string]map[pathhealth.Port]bool{}}
+func newProver(checks Checks, view *route.View, now time.Time) *prover {
+	return &prover{
+		checks: checks, view: view, now: now, clusters: map[string]*results{}, awaited: map[string]map[pathhealth.Port]bool{},
+	}
 }
 
 // isOwnFault reports whether a failed export has to give up its clients. f is what was known of its fault before.
-func (p *prover) isOwnFault(failed export, standbys []export, f fault) bool {
+func (p *prover) isOwnFault(failed export, standbys []export, f *fault) bool {
 	if len(standbys) == 0 {
 		return false
 	}
@@ -39,21 +44,28 @@ func (p *prover) isOwnFault(failed export, standbys []export, f fault) bool {
 		return true // no failed check has taken it out, so none can prove more
 	}
 
+	// Any pass ends an inferred failure, so all that have failed since it began show the same fault.
+	failure := port.Failure
+	if isInferred {
+		f.firstFailed = cmp.Or(f.firstFailed, failure.First)
+		failure.First = f.firstFailed
+	}
+
 	// A new watcher may find an export down that an earlier one has taken out. Agents must not return to it meanwhile.
 	mayHaveLeftBefore := !port.HasEverPassed && !f.isHeld
 
 	for _, standby := range standbys {
-		witnesses := slices.DeleteFunc(p.findWitnesses(standby, isInferred), func(s *summary) bool { return !s.canTell(f.since) })
+		witnesses := slices.DeleteFunc(p.findWitnesses(standby, isInferred), func(s *summary) bool { return !s.canTell(p.now) })
 		if len(witnesses) == 0 {
 			return true // it is local or cannot be checked, and counts as passing
 		}
 
 		for _, s := range witnesses {
 			switch {
-			case s.working == nil: // it shares the fault
-			case mayHaveLeftBefore || s.hasPassedDuring(port.Failure):
+			case mayHaveLeftBefore && (s.hasEverPassed || s.working != nil), s.hasPassedDuring(failure):
 				return true
-			case s.working.Passes[1].After(port.Failure.First):
+			case s.working == nil: // it shares the fault
+			case s.working.Passes[1].After(failure.First):
 				p.await(failed.Cluster, port.Port)
 			default:
 				p.await(standby.Cluster, s.working.Port)
@@ -85,6 +97,9 @@ func (p *prover) findFailure(e export) (latest *pathhealth.History, isInferred b
 	return latest, isInferred
 }
 
+// maxAwaited is how many ports one node can have checked in a period.
+const maxAwaited = 8
+
 // findWitnesses returns the ports whose passes count for a standby.
 func (p *prover) findWitnesses(standby export, isFailureInferred bool) []*summary {
 	if standby.route.Reach == locality.ByService {
@@ -103,12 +118,14 @@ func (p *prover) findWitnesses(standby export, isFailureInferred bool) []*summar
 		return r.around(standby, ports)
 	}
 
-	// A lost cluster may have more single writers than can be checked out of turn. The loss of a whole path is shared only if
-	// the standby's whole path is lost too, so any pass there will do.
-	if isFailureInferred && r.takeTurns {
-		return append(r.around(standby, ports), summarize(own))
+	// A cluster may have more single writers than can be checked out of turn. Any pass on the standby's path then has to do. It
+	// does as well as the standby's own if the failed export has lost its whole path.
+	ownSummary := summarize(own)
+	isOneTooMany := len(p.awaited[standby.Cluster]) >= maxAwaited && ownSummary.working != nil
+	if r.takeTurns && (isFailureInferred || isOneTooMany) {
+		return append(r.around(standby, ports), ownSummary)
 	}
-	return []*summary{summarize(own)}
+	return []*summary{ownSummary}
 }
 
 // around returns the ports that stand for an export: the samples of its cluster, or its paths.

@@ -54,9 +54,10 @@ type summary struct {
 	// latestFailure went down last. Those that did so earlier may have been down for a long time, and for another reason.
 	latestFailure *pathhealth.History
 	// working has passed last, or else is unchecked. It is nil if all have failed their last check.
-	working   *pathhealth.History
-	passes    []time.Time // sorted
-	isAllDown bool        // also if there are none
+	working       *pathhealth.History
+	passes        []time.Time // sorted
+	hasEverPassed bool
+	isAllDown     bool // also if there are none
 }
 
 func summarize(ports []*pathhealth.History) *summary {
@@ -64,6 +65,7 @@ func summarize(ports []*pathhealth.History) *summary {
 	for _, h := range ports {
 		s.latestFailure = laterFailure(s.latestFailure, h)
 		s.isAllDown = s.isAllDown && h.IsDown
+		s.hasEverPassed = s.hasEverPassed || h.HasEverPassed
 		if h.IsFailing {
 			continue
 		}
@@ -94,12 +96,12 @@ func (s *summary) hasPassedDuring(f pathhealth.Failure) bool {
 	return i < len(s.passes) && s.passes[i].Before(f.Last)
 }
 
-// faultSpread is how much earlier than an export a standby's ports may go down by the same fault.
-const faultSpread = time.Minute
+// verdictWithin is how long a standby may stay in the answers after a fault that it shares: until its heartbeats have stopped.
+const verdictWithin = 45 * time.Second
 
-// canTell reports whether the ports can say anything about a fault that was noticed at some time. A standby that is still in the
-// answers does not depend on ports that went down long before.
-func (s *summary) canTell(faultSince time.Time) bool {
-	hasJustFailed := s.latestFailure != nil && faultSince.Sub(s.latestFailure.Failure.First) <= faultSpread
+// canTell reports whether the ports say anything about a standby that is still in the answers. It does not depend on ports
+// that have been down for long.
+func (s *summary) canTell(now time.Time) bool {
+	hasJustFailed := s.latestFailure != nil && now.Sub(s.latestFailure.Failure.First) <= verdictWithin
 	return !s.isAllDown || hasJustFailed
 }

@@ -30,8 +30,10 @@ type clusterResults struct {
 	verdict *pathhealth.ClusterVerdict
 }
 
+// isSame ignores round-trip times.
 func (r clusterResults) isSame(o clusterResults) bool {
-	return r.verdict == o.verdict && immutable.IsSame(r.states, o.states)
+	isEquallyUp := func(a, b discovery.GatewayState) bool { return a.Up == b.Up }
+	return r.verdict == o.verdict && (immutable.IsSame(r.states, o.states) || maps.EqualFunc(r.states, o.states, isEquallyUp))
 }
 
 // isAnyOpen reports whether an export is held. Its proof may come from checks that change no state.

@@ -81,13 +81,12 @@ func (o *oracle) noticedAtAddress(e *export, addr netip.Addr, byChecks time.Dura
 	atAddress := ev.at(addr)
 	isAddressSilent := len(atAddress) > 0 && !atAddress.has(port.replies)
 	isWithinRates := o.demand[e.cluster] <= clusterRate
+	isAddressLost := isAddressSilent && (len(atAddress) <= addressRate || atAddress.speakFor(e))
 
 	switch {
 	case !e.isChecked() && !isAddressSilent: // limit: UDP has no check
 		return never
-	case isAddressSilent && isWithinRates && (len(atAddress) <= addressRate || atAddress.speakFor(e)):
-		return byChecks
-	case !ev.takesTurns:
+	case isAddressLost && isWithinRates, !ev.takesTurns:
 		return byChecks
 	}
 
@@ -140,7 +139,9 @@ func (o *oracle) followsFailedPorts(e *export, addr netip.Addr) bool {
 		isAddress := i == 0
 		silent := neighbours.filter(isSilent)
 		mayLookLost := ev.takesTurns || !e.isChecked() && len(silent) == len(neighbours)
-		if mayLookLost && (silent.speakFor(e) || isAddress && len(silent) > 0 && (!e.isChecked() || o.hasRestarted)) {
+		mayBeUnchecked := !e.isChecked() || o.hasRestarted
+		followsAddress := isAddress && len(silent) > 0 && mayBeUnchecked
+		if mayLookLost && (silent.speakFor(e) || followsAddress) {
 			return true
 		}
 	}
@@ -196,20 +197,19 @@ func (o *oracle) countsAsPassing(standby *export) bool {
 		return true
 	}
 
-	// Limit: a standby without a check of its own passes with the other ports of its path or its cluster, or if there are none.
+	// Limit: a standby without a check of its own counts as passing unless the other ports of its path or its cluster take it out.
 	ev := o.evidence[standby.cluster]
-	isPassing := func(p port) bool { return !p.effect.fails() || p.effect == refuses && !p.isAccepting() }
 	switch {
 	case standby.kind == byUncheckedSet:
 		return true
 	case standby.kind == byEndpoint:
-		return ev.isHeard() || ev.pods.has(isPassing)
+		return ev.isHeard() || !ev.areSilent(ev.pods)
 	}
 	return slices.ContainsFunc(standby.addrs, func(addr netip.Addr) bool {
 		path := ev.pathOf(standby, addr)
 		if standby.isChecked() { // limit: the whole path stands for a port that awaits its turn
-			return ev.takesTurns && path.has(isPassing)
+			return ev.takesTurns && path.has(port.accepts)
 		}
-		return len(path) == 0 || path.has(isPassing)
+		return !path.speakFor(standby) || !ev.areSilent(path)
 	})
 }

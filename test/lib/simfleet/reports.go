@@ -211,7 +211,8 @@ func (o *oracle) requireReportsOfLimits() {
 
 				isWorkingUDP := e.kind != byEndpoint && !e.isChecked() && !o.faults().breaks(e, addr)
 				if isWorkingUDP && ev.isHeard() && n.before[addr] && !clustersOf(o.resolve(n))[cluster] {
-					require.True(o.t, hasProblem(func(api.Problem) bool { return true }), "%s has left %s: %+v", n.text, c.Name, report.Problems)
+					isAny := func(api.Problem) bool { return true }
+					require.True(o.t, hasProblem(isAny), "%s has left %s: %+v", n.text, c.Name, report.Problems)
 				}
 			}
 		}
