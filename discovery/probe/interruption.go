@@ -13,7 +13,7 @@ import (
 //  1. A port has a fault of its own if it fails twice, each time after a neighbour has passed. Any other port that is
 //     down is "interrupted".
 //  2. Whenever a neighbour passes, a few interrupted ports are checked out of turn.
-//  3. As soon as one of them is up, the failures of all are forgotten.
+//  3. As soon as one of them is up, the failures of the others are forgotten.
 
 // neighbourhood has the ports of a crowded address, such as a node, or else those of a path.
 type neighbourhood struct {
@@ -32,6 +32,8 @@ const (
 	failuresOfOwnFault = 2
 	// interruptionSample is more than one, because a port may have died during the interruption.
 	interruptionSample = 2
+	// maxKeptSingleWriters is how many further ports of a node can pass their checks in a few seconds.
+	maxKeptSingleWriters = 4
 )
 
 // neighbourhoodOf returns the neighbours of a gateway that takes turns, or nil for any other probe.
@@ -88,7 +90,7 @@ func (g *group) followInterruption(j job, wasDown bool, h Health) bool {
 		if j.followsNeighboursPass {
 			p.lonelyFailures++
 		}
-		if isDown && !wasDown && p.isInterrupted() {
+		if !wasDown && p.isInterrupted() {
 			n.interrupted = append(n.interrupted, p)
 		}
 		return false
@@ -96,7 +98,7 @@ func (g *group) followInterruption(j job, wasDown bool, h Health) bool {
 
 	n.passedAt = laterOf(n.passedAt, j.began)
 	if hasReturned := wasDown && !isDown && p.lonelyFailures < failuresOfOwnFault; hasReturned {
-		n.forgetFailures()
+		n.forgetFailures(h)
 	}
 	if !isDown {
 		p.lonelyFailures = 0
@@ -107,7 +109,7 @@ func (g *group) followInterruption(j job, wasDown bool, h Health) bool {
 
 // isInterrupted reports whether the probe is down, and may have no fault of its own.
 func (p *targetProbe) isInterrupted() bool {
-	return p.state.Status == Down && p.lonelyFailures < failuresOfOwnFault && !p.turn.IsRemoved()
+	return p.state.Status == Down && p.lonelyFailures < failuresOfOwnFault
 }
 
 // hastenSample has the ports checked soon that were interrupted last. It drops those that it finds no longer interrupted.
@@ -124,11 +126,18 @@ func (n *neighbourhood) hastenSample(h Health) {
 }
 
 // forgetFailures makes the interrupted ports unchecked again, so that agents use the state of their address or path for them.
-func (n *neighbourhood) forgetFailures() {
+// A single writer must not return to a port that has died meanwhile, so a few of those are checked out of turn instead.
+func (n *neighbourhood) forgetFailures(h Health) {
+	var kept []*targetProbe
 	for _, p := range n.interrupted {
-		if p.isInterrupted() && !p.isPassing { // one that passes is about to be up by its own checks
+		switch {
+		case !p.isInterrupted(), p.isPassing: // one that passes is about to be up by its own checks
+		case p.observed.IsOfSingleWriter && len(kept) < maxKeptSingleWriters:
+			p.hasten(h)
+			kept = append(kept, p)
+		default:
 			p.forgetFailure()
 		}
 	}
-	n.interrupted = nil
+	n.interrupted = kept
 }

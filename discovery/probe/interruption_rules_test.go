@@ -175,6 +175,19 @@ func TestInterruption(t *testing.T) {
 	}
 }
 
+func TestFourSingleWritersReturnByTheirOwnChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := newPathBeyondRates(t, 7)
+		for _, p := range path.group.probes[1:] {
+			p.observed.IsOfSingleWriter = true
+		}
+
+		path.check("a--- b--- c--- d--- e--- f--- g--- g++")
+		require.Equal(t, "bcde", path.down())
+		require.Equal(t, "bcdefg", path.hastened())
+	})
+}
+
 func TestForgottenPortIsUnchecked(t *testing.T) {
 	for name, results := range map[string][]result{"silent": neverReplies, "refusing": refuses} {
 		t.Run(name, func(t *testing.T) {

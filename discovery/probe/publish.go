@@ -148,6 +148,12 @@ func (g *group) isInFirstRound(next *groupSnapshot) bool {
 	}
 
 	namesLookedUp := len(next.hosts) + len(next.unresolved)
-	awaitsResult := func(p *targetProbe) bool { return p.state.Status == Unknown && !p.state.Impossible() }
+	awaitsResult := func(p *targetProbe) bool {
+		hasResult := p.state.Status != Unknown || p.state.Impossible() || p.history.failure != pathhealth.Failure{}
+
+		// Agents keep the failures of an earlier watcher for as long as the round lasts, so a tenant must not prolong it.
+		isAmongManyListed := p.observed.Listers != "" && p.turn.IsCrowded()
+		return !hasResult && !isAmongManyListed
+	}
 	return namesLookedUp < len(g.hosts) || slices.ContainsFunc(g.probes, awaitsResult)
 }

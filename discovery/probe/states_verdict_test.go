@@ -108,6 +108,18 @@ func TestFirstResults(t *testing.T) {
 			want:    progress{isFirstRound: true},
 		},
 		{
+			name:    "a listed port is awaited",
+			cluster: checkedCluster{ports: []checkedPort{{at: "10.0.0.1:80", listers: "shop"}}},
+			want:    progress{isFirstRound: true},
+		},
+		{
+			name: "but not if an address has more of them than it gets checks",
+			cluster: checkedCluster{
+				rates: onePerAddress,
+				ports: []checkedPort{{at: "10.0.0.1:80", listers: "shop"}, {at: "10.0.0.1:81", listers: "shop"}},
+			},
+		},
+		{
 			name: "beyond the rates, agents learn that not all addresses have a state",
 			cluster: checkedCluster{
 				rates: schedule.Rates{Total: 1, Group: 1},

@@ -105,6 +105,7 @@ func (c *targetCollector) addServiceGateways(s *discovery.Service, gateways []di
 	for i := range gateways {
 		g := &gateways[i]
 		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s), Listers: route.ListersOf(s, g)}
+		origin.IsOfSingleWriter = order == ofSingleWriter
 		checks = g.PortChecks(checks, s)
 		for n, check := range checks {
 			if usesGatewaySet && check.Port == g.Port {

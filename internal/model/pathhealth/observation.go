@@ -29,6 +29,8 @@ type Origin struct {
 	Namespace string
 	// Listers is empty if Kubernetes or the administrator has assigned the address.
 	Listers Listers
+	// IsOfSingleWriter reports that a service with priorities or a failover delay has this port of its own.
+	IsOfSingleWriter bool
 }
 
 // Listers are the namespaces that have listed a port in the annotation isthmus.dev/gateway. A tenant can list any address,

@@ -240,7 +240,7 @@ func (v *View) findState(
 	cluster string, s *discovery.Service, port discovery.GatewayAddress,
 ) (discovery.GatewayAddress, discovery.GatewayState) {
 	key, state := v.live.Gateways.Find(cluster, port)
-	isAddressDown := state.Known && !state.Up && key.Port() == 0
+	isAddressDown := !state.Up && key.Port() == 0
 	if isAddressDown && s != nil && v.verdictOf(cluster).Spares(OwnerOf(s), key.Addr()) {
 		return key, discovery.GatewayState{}
 	}
