@@ -13,7 +13,7 @@ func (in *Input) discountRefusals() observations {
 		return all
 	}
 
-	// A tenant can stop any port that it has listed, which must not turn the refusals of other namespaces' Pods into silence.
+	// A tenant decides whether a port that it has listed accepts, which must not decide for the Pods of other namespaces.
 	isAssigned := func(o *Observation) bool { return o.isOfCluster() && o.Listers == "" }
 	lastAccept := all.filter(isAssigned).latest(func(o *Observation) time.Time { return o.AcceptedAt })
 	if lastAccept.IsZero() || lastAccept.Sub(in.LastHeartbeat).Abs() > sameOutage {
@@ -27,7 +27,7 @@ func (in *Input) discountRefusals() observations {
 			discounted[i] = o.silentAfter(lastAccept)
 		}
 	}
-	if isAnyAccepting := len(in.findWitnesses(discounted.filter((*Observation).isOfCluster))) == 0; isAnyAccepting {
+	if isAnyAccepting := len(in.findWitnesses(discounted.filter(isAssigned))) == 0; isAnyAccepting {
 		return all
 	}
 	return discounted

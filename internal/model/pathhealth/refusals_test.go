@@ -113,6 +113,12 @@ func TestRefusalsForTheDead(t *testing.T) {
 			want:      verdicts{path: Undecided, endpoints: Up, cluster: Up},
 		},
 		{
+			name:      "nor does it keep them from counting",
+			heartbeat: HeartbeatStopped,
+			ports:     []Observation{port(shopListed, replies), port(pod, closed)},
+			want:      verdicts{path: Up, endpoints: Down, cluster: Up},
+		},
+		{
 			name:      "a port that used to accept needs the usual number of failures",
 			heartbeat: HeartbeatStopped,
 			ports:     []Observation{port(pod, refusedOnce)},
