@@ -18,10 +18,11 @@ var fleets = flag.Uint64("fleets", 24, "how many seeds TestLostClustersLeaveTheA
 
 // rareSeeds have situations that the first seeds lack.
 var rareSeeds = []uint64{
-	63, 89, // all exporters are lost, and no check can tell
+	31, 50, 80, // a lost cluster refuses: with only UDP, after it has dropped, and behind a NetworkPolicy
+	49, 187, 436, // a tenant lists an address: during a restart, of a host name, and in a long first round
 	52, 245, // the first priority lacks its virtual IP
-	195, 482, // one IP family fails over
-	562, 737, // the watcher restarts after a virtual IP has failed over
+	106, // the uplink fails after a single writer has moved
+	113, // the Pods of several namespaces stop, and return with refusals
 }
 
 func TestLostClustersLeaveTheAnswers(t *testing.T) {
