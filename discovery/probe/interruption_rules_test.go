@@ -33,7 +33,10 @@ func TestNeighbours(t *testing.T) {
 		{"a listed port is apart", onePerCluster, web, checkedPort{at: "10.0.0.2:80", listers: "bank"}, false},
 		{
 			"so are the ports that two namespaces list at one address",
-			onePerAddress, checkedPort{at: "10.0.0.1:80", listers: "shop"}, checkedPort{at: "10.0.0.1:81", listers: "bank"}, false,
+			onePerAddress,
+			checkedPort{at: "10.0.0.1:80", listers: "shop"},
+			checkedPort{at: "10.0.0.1:81", listers: "bank"},
+			false,
 		},
 		{"a sample has none", onePerCluster, web, checkedPort{at: "10.0.0.2:80", role: pathhealth.Endpoint}, false},
 	}
