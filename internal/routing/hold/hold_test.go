@@ -246,10 +246,13 @@ func TestSequences(t *testing.T) {
 			want:    "....L",
 		},
 		{
-			name:    "nor does it if a standby that it has seen passing misses a check just then",
-			primary: "- - -",
-			standby: "+  - ",
-			want:    "....L",
+			name:      "nor does it if a standby that it has seen passing misses a check just then",
+			standbyIs: withTwoAddresses,
+
+			primary:      "- - -",
+			standby:      "+  - ",
+			standbyOther: "   - ",
+			want:         "....L",
 		},
 		{
 			name:    "nor before the standby's first check",
@@ -582,12 +585,14 @@ func TestRetry(t *testing.T) {
 // TestManySingleWriters has ten services whose primaries have all failed. Only another port of their standbys' node has passed since.
 func TestManySingleWriters(t *testing.T) {
 	tests := []struct {
-		name      string
-		takeTurns bool
-		wantHeld  int
+		name                   string
+		takeTurns              bool
+		lastStandby            string // its checks; the others have passed only before the fault
+		wantHeld, wantHastened int
 	}{
-		{name: "each waits for its own standby", wantHeld: 10},
-		{name: "where ports take turns, only eight do", takeTurns: true, wantHeld: 8},
+		{name: "each waits for its own standby", lastStandby: "+", wantHeld: 10, wantHastened: 10},
+		{name: "where ports take turns, only eight do", takeTurns: true, lastStandby: "+", wantHeld: 8, wantHastened: 8},
+		{name: "and those whose standby is known to fail", takeTurns: true, lastStandby: "+ -", wantHeld: 9, wantHastened: 8},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -606,6 +611,9 @@ func TestManySingleWriters(t *testing.T) {
 				}
 			}
 
+			standbys := w.clusters["standby"].ports
+			standbys[len(standbys)-1].checks = tt.lastStandby
+
 			now := time.Unix(1e9, 0)
 			var states *discovery.GatewayStates
 			for step := range 4 {
@@ -616,7 +624,7 @@ func TestManySingleWriters(t *testing.T) {
 			keeper.Update(w.view(states), w.table, services, now)
 
 			require.Len(t, keeper.Held()["primary"], tt.wantHeld)
-			require.Len(t, w.hastened, tt.wantHeld)
+			require.Len(t, w.hastened, tt.wantHastened)
 		})
 	}
 }
