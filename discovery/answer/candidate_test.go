@@ -150,3 +150,38 @@ func TestResultsThatInvalidateDecisions(t *testing.T) {
 		require.NotSame(t, before, d.Decide(e))
 	})
 }
+
+// TestLatencyOutlastsFailure: with order: latency, a single writer's tier must not change while it is held, nor afterwards.
+func TestLatencyOutlastsFailure(t *testing.T) {
+	// at returns the results with one time for the service's three addresses, and one for another service's.
+	at := func(own, other int) roundTrips {
+		return roundTrips{"192.0.2.1": own, "192.0.2.2": own, "192.0.2.3": own, "192.0.2.8": other}
+	}
+	const down = -1
+
+	tests := []struct {
+		name    string
+		results []roundTrips
+		isHeld  bool
+		wantMs  int // a time in its band
+	}{
+		{"a held export keeps its time", []roundTrips{at(30, 5), at(down, 5)}, true, 30},
+		{"also after further results", []roundTrips{at(30, 5), at(down, 5), at(down, down)}, true, 30},
+		{"without one, it has its cluster's last", []roundTrips{at(0, 20), at(down, down)}, true, 20},
+		{"one that is not held has none", []roundTrips{at(30, 5), at(down, 5)}, false, 0},
+		{"it returns to its band, although a new time would be in the next", []roundTrips{at(30, 5), at(down, 5), at(34, 5)}, false, 30},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newEast(t, discovery.KindClusterIP)
+			d := w.decider()
+			var got locality.Candidate
+			for _, times := range tt.results {
+				w.setEast(times)
+				w.gateways.Verdicts["east"].Held = map[string]bool{"web.shop": tt.isHeld}
+				got = d.Candidates(w.table.Lookup("web.shop"))[0]
+			}
+			require.Equal(t, locality.NextBand(locality.NoBand, time.Duration(tt.wantMs)*time.Millisecond), got.Band)
+		})
+	}
+}
