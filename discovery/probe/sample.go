@@ -75,9 +75,9 @@ func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
 		family := e.at.Addr().BitLen()
 		switch {
 		case sampled[family] < fewEndpoints:
-			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.Endpoint, e.namespace))
+			sample = append(sample, e.target(cluster, pathhealth.Endpoint))
 		case sampled[family] < maxEndpoints:
-			sample = append(sample, sampleTarget(cluster, e.at, pathhealth.SpareEndpoint, e.namespace))
+			sample = append(sample, e.target(cluster, pathhealth.SpareEndpoint))
 		}
 		sampled[family]++
 	}
@@ -101,9 +101,16 @@ func spread(all []endpoint, stratumOf func(*endpoint) stratum) {
 	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.position, y.position) })
 }
 
-func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role, namespace string) wantedTarget {
+func (e *endpoint) target(cluster string, role pathhealth.Role) wantedTarget {
+	t := sampleTarget(cluster, e.at, role)
+	t.origin.Namespace = e.namespace
+	t.origin.LacksTCP = !e.isTCP
+	return t
+}
+
+func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role) wantedTarget {
 	target := &Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
-	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator, Namespace: namespace}}
+	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator}}
 }
 
 // dropUnneededSamples removes the spares from a group's targets unless it needs them now, and records that choice.

@@ -159,6 +159,15 @@ func TestSampleSelection(t *testing.T) {
 	}
 }
 
+func TestOriginOfSample(t *testing.T) {
+	for _, port := range []discovery.Port{webPort, dnsPort} {
+		s := &discovery.Service{Namespace: "shop", Ports: []discovery.Port{port}, Endpoints: readyPods(1, "10.0.0.1", "a")}
+		got := sampleEndpoints("east", appendEndpoints(nil, s, discovery.Fit))[0].origin
+		require.Equal(t, "shop", got.Namespace)
+		require.Equal(t, port == dnsPort, got.LacksTCP)
+	}
+}
+
 func TestSampleStaysWhileOtherEndpointsGo(t *testing.T) {
 	s := discovery.Service{Ports: []discovery.Port{webPort}, Endpoints: readyPods(200, "10.0.0.1", "a")}
 	want, spares := sampleOf(s)
@@ -199,8 +208,8 @@ func TestSparesAreChecked(t *testing.T) {
 				addProbe(pathhealth.Endpoint, results)
 			}
 			addProbe(pathhealth.SpareEndpoint, tc.spare)
-			always := sampleTarget("east", netip.MustParseAddrPort("10.0.0.1:80"), pathhealth.Endpoint, "shop")
-			spare := sampleTarget("east", netip.MustParseAddrPort("10.0.0.2:80"), pathhealth.SpareEndpoint, "shop")
+			always := sampleTarget("east", netip.MustParseAddrPort("10.0.0.1:80"), pathhealth.Endpoint)
+			spare := sampleTarget("east", netip.MustParseAddrPort("10.0.0.2:80"), pathhealth.SpareEndpoint)
 
 			got := g.dropUnneededSamples([]wantedTarget{always, spare})
 

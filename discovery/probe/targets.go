@@ -141,7 +141,7 @@ func isClusterWide(o *pathhealth.Origin) bool { return o.Owner == pathhealth.Ope
 func (c *targetCollector) samples() (all []wantedTarget) {
 	for _, at := range c.in.gossip {
 		if c.hasDirectService && at.IsValid() {
-			all = append(all, sampleTarget(c.in.record.Name, at, pathhealth.GossipAddress, ""))
+			all = append(all, sampleTarget(c.in.record.Name, at, pathhealth.GossipAddress))
 		}
 	}
 	return append(all, sampleEndpoints(c.in.record.Name, c.endpoints)...)

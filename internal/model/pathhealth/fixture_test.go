@@ -39,7 +39,7 @@ var (
 
 	stopped        = stoppedAfter(secondsAgo(12))
 	stoppedLongAgo = stoppedAfter(secondsAgo(605))
-	neverReplied   = Observation{CheckedAt: secondsAgo(2), SilentSince: secondsAgo(600), IsSilent: true}
+	neverReplied   = Observation{CheckedAt: secondsAgo(2), SilentSince: secondsAgo(600), IsSilent: true, IsDown: true}
 
 	hasNoRoute = Observation{HasNoRoute: true}
 	unchecked  = Observation{}
@@ -53,7 +53,8 @@ func repliedAt(lastCheck time.Time) Observation {
 // stoppedAfter returns the checks of a port that has missed all of them since a reply. The last one was 2 s ago.
 func stoppedAfter(lastReply time.Time) Observation {
 	return Observation{
-		CheckedAt: secondsAgo(2), RepliedAt: lastReply, AcceptedAt: lastReply, SilentSince: lastReply.Add(period), IsSilent: true,
+		CheckedAt: secondsAgo(2), RepliedAt: lastReply, AcceptedAt: lastReply, SilentSince: lastReply.Add(period),
+		IsSilent: true, IsDown: true,
 	}
 }
 

@@ -185,11 +185,9 @@ func (in *Input) judgeCluster() State {
 		return Up
 	}
 
-	mayShowLife := func(o *Observation) bool {
-		return o.isOfCluster() && o.isCheckable() && !o.IsHollow && !in.refusesOnlySinceHeartbeats(o)
-	}
-	own := observations(in.Observations).filter(mayShowLife)
-	isPending := len(own) > 0 && !own.has((*Observation).isChecked)
+	checkable := observations(in.Observations).filter(func(o *Observation) bool { return o.isOfCluster() && o.isCheckable() })
+	isPending := len(checkable) > 0 && !checkable.has((*Observation).isChecked)
+	own := checkable.filter(func(o *Observation) bool { return !o.IsHollow && !in.refusesOnlySinceHeartbeats(o) })
 	switch {
 	case own.has((*Observation).replies) && in.findWitnesses(own).scope() == Scope{}:
 		return in.judgeReplies(own)

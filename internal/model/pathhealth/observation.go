@@ -25,8 +25,9 @@ type Origin struct {
 	Owner string // see Scope
 	// Service tells the services of a cluster apart. Those with lower numbers are checked first.
 	Service int
-	// Namespace is that of a sampled endpoint.
+	// Namespace is that of a sampled endpoint. LacksTCP reports that it has no TCP port, and so refuses checks while it works.
 	Namespace string
+	LacksTCP  bool
 	// Listers is empty if Kubernetes or the administrator has assigned the address.
 	Listers Listers
 	// IsOfSingleWriter reports that a service with priorities or a failover delay has this port of its own.
@@ -104,10 +105,10 @@ func (o *Observation) replies() bool { return o.hasReplied() && !o.IsSilent }
 // accepts reports whether the port's last reply has accepted the connection, and it has not been found silent since.
 func (o *Observation) accepts() bool { return o.replies() && !o.IsRefused }
 
-// hasStopped reports whether the port has fallen silent, or has gone down by refusing what it used to accept.
+// hasStopped reports whether an endpoint has worked, and is down now.
 func (o *Observation) hasStopped() bool {
-	hasClosed := o.IsDown && !o.AcceptedAt.IsZero()
-	return hasClosed || o.hasReplied() && o.IsSilent
+	hasWorked := !o.AcceptedAt.IsZero() || o.LacksTCP && o.hasReplied()
+	return hasWorked && o.IsDown
 }
 
 // isOfCluster reports whether the port is a gateway or an endpoint that fails with its cluster. A gossip address is not:

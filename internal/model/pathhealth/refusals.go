@@ -52,9 +52,10 @@ func (in *Input) isDoubted(o *Observation) bool {
 }
 
 // refusesOnlySinceHeartbeats reports whether a port that has never accepted began to refuse only after the last heartbeat. That
-// is how a router's refusals look for Pods that a NetworkPolicy has always hidden.
+// is how a router's refusals look for Pods that a NetworkPolicy has always hidden, and for any port to a new watcher.
 func (in *Input) refusesOnlySinceHeartbeats(o *Observation) bool {
-	return o.AcceptedAt.IsZero() && !in.LastHeartbeat.IsZero() && in.isDoubted(o)
+	hasAlwaysRefused := o.LacksTCP && in.LastHeartbeat.IsZero() // before this watcher's start too
+	return o.AcceptedAt.IsZero() && in.isDoubted(o) && !hasAlwaysRefused
 }
 
 // judgeReplies returns the state of a path, a sample or a cluster that replies. A reply that may have come from something

@@ -61,7 +61,7 @@ func TestRefusalsForTheDead(t *testing.T) {
 		{
 			name:      "a cluster is lost if its Pods have replied only since the last heartbeat, and only with refusals",
 			heartbeat: HeartbeatStopped,
-			ports:     []Observation{port(pod, refusesSince(lastHeartbeat))},
+			ports:     []Observation{port(Origin{Role: Endpoint, LacksTCP: true}, refusesSince(lastHeartbeat))},
 			want:      verdicts{endpoints: Undecided, cluster: Down},
 		},
 		{
@@ -151,26 +151,13 @@ func TestRefusalsForTheDead(t *testing.T) {
 	}
 }
 
-func TestNewWatcherTakesNothingOutThatRefuses(t *testing.T) {
-	got := judge(Input{Heartbeat: HeartbeatStopped}, []Observation{port(pod, refusesSince(secondsAgo(40)))})
-	require.Equal(t, Undecided, got.Cluster)
-}
-
-func TestRefusalsThatStayReplies(t *testing.T) {
-	alwaysRefused := refusesSince(secondsAgo(600))
-
-	t.Run("a watcher that has seen neither a heartbeat nor an accepted connection has seen nothing stop", func(t *testing.T) {
-		neverAccepted := stopped
-		neverAccepted.AcceptedAt = time.Time{}
-		got := judge(Input{Heartbeat: HeartbeatStopped}, []Observation{port(pod, alwaysRefused), port(shopWeb, neverAccepted)})
-		require.Equal(t, Undecided, got.Cluster)
-	})
-
-	t.Run("an external server does not share the fate of its cluster", func(t *testing.T) {
-		ports := []Observation{port(shopWeb, refusesAfter(secondsAgo(42))), port(externalDB, alwaysRefused)}
-		got := judge(Input{Heartbeat: HeartbeatStopped, LastHeartbeat: secondsAgo(40)}, ports)
-		require.Equal(t, Up, got.Paths[Path{Kind: External}].State)
-	})
+func TestRefusalsAtNewWatcher(t *testing.T) {
+	refused := refusesSince(secondsAgo(40))
+	stateOf := func(origin Origin) State {
+		return judge(Input{Heartbeat: HeartbeatStopped}, []Observation{port(origin, refused), port(bankAPI, unchecked)}).Cluster
+	}
+	require.Equal(t, Undecided, stateOf(Origin{Role: Endpoint, LacksTCP: true}), "a UDP server has always refused")
+	require.Equal(t, Down, stateOf(pod), "any other port should accept")
 }
 
 // In each row, all was down before, and the ports are those of the path, of the sample and of gossip alike.
@@ -220,8 +207,11 @@ func TestStoppedNamespaces(t *testing.T) {
 	podOf := func(namespace string, checks Observation) Observation {
 		return port(Origin{Role: Endpoint, Owner: Operator, Namespace: namespace}, checks)
 	}
-	neverAccepted := refusesSince(secondsAgo(600))
-	neverAccepted.IsDown = true
+	udpPodOf := func(namespace string, checks Observation) Observation {
+		return port(Origin{Role: Endpoint, Owner: Operator, Namespace: namespace, LacksTCP: true}, checks)
+	}
+	stoppedRefusing := stopped
+	stoppedRefusing.AcceptedAt = time.Time{}
 	refusedOnce := refusesAfter(secondsAgo(6))
 	refusedOnce.IsDown = false
 
@@ -236,9 +226,13 @@ func TestStoppedNamespaces(t *testing.T) {
 			want:  []string{"bank", "shop"},
 		},
 		{
-			name:  "Pods that have never accepted or replied have not stopped",
-			ports: []Observation{podOf("shop", stopped), podOf("bank", neverReplied), podOf("voice", neverAccepted)},
-			want:  []string{"shop"},
+			name:  "a UDP server has stopped once it no longer refuses",
+			ports: []Observation{udpPodOf("voice", stoppedRefusing), udpPodOf("games", refusesSince(secondsAgo(600)))},
+			want:  []string{"voice"},
+		},
+		{
+			name:  "Pods that have never worked have not stopped, although a router has refused for them",
+			ports: []Observation{podOf("shop", stoppedRefusing), udpPodOf("voice", neverReplied)},
 		},
 		{
 			name:  "nor has a Pod that has refused only once",
