@@ -168,6 +168,11 @@ func TestLatencyOutlastsFailure(t *testing.T) {
 		{"a held export keeps its time", []roundTrips{at(30, 5), at(down, 5)}, true, 30},
 		{"also after further results", []roundTrips{at(30, 5), at(down, 5), at(down, down)}, true, 30},
 		{"without one, it has its cluster's last", []roundTrips{at(0, 20), at(down, down)}, true, 20},
+		{
+			"one of its addresses is enough",
+			[]roundTrips{{"192.0.2.1": 30, "192.0.2.2": down, "192.0.2.3": down, "192.0.2.8": 5}, at(down, 5)},
+			true, 30,
+		},
 		{"one that is not held has none", []roundTrips{at(30, 5), at(down, 5)}, false, 0},
 		{"it returns to its band, although a new time would be in the next", []roundTrips{at(30, 5), at(down, 5), at(34, 5)}, false, 30},
 	}
@@ -184,4 +189,19 @@ func TestLatencyOutlastsFailure(t *testing.T) {
 			require.Equal(t, locality.NextBand(locality.NoBand, time.Duration(tt.wantMs)*time.Millisecond), got.Band)
 		})
 	}
+}
+
+func TestHeldPodsBorrowNoLatency(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.Network = "flat"
+	s := service("web.shop")
+	s.Endpoints = []discovery.Endpoint{{Addr: netip.MustParseAddr("10.2.0.1"), Ready: true}}
+	east := &discovery.Cluster{Name: "east", Network: "flat"}
+	w.table.Apply("east", discovery.Update{Cluster: east, Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
+	w.setEast(roundTrips{"192.0.2.8": 20})
+	w.gateways.Verdicts["east"].Held = map[string]bool{"web.shop": true}
+
+	got := w.decider().Candidates(w.table.Lookup("web.shop"))[0]
+	require.Equal(t, locality.ByEndpoint, got.Reach)
+	require.Zero(t, got.RTT, "they had none before they failed")
 }

@@ -109,7 +109,7 @@ func (l clusterLatency) measure(r *route.Route, service *discovery.Service) (tim
 	}
 
 	// A cluster may have too many addresses to measure them all. The others count as being as near as its nearest.
-	hasFailedHops := isHeld && len(r.Hops) > 0
+	hasFailedHops := isHeld && r.Reach.Remote()
 	isOneOfMany := r.Health.Cause == pathhealth.PathWorks || hasFailedHops
 	if isExternal := service.Kind == discovery.KindExternal; lowest.rtt == 0 && isOneOfMany && !isExternal {
 		lowest = l.nearest

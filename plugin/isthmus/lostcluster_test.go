@@ -21,10 +21,8 @@ var rareSeeds = []uint64{
 	31, 50, 80, // a lost cluster refuses: with only UDP, after it has dropped, and behind a NetworkPolicy
 	49, 187, 436, // a tenant lists an address: during a restart, of a host name, and in a long first round
 	52, 245, // the first priority lacks its virtual IP
-	106, // the uplink fails after a single writer has moved
-	804, // the watcher restarts while a lost cluster refuses
-	822, 847, // the uplink fails under order: latency
-	113, // the Pods of several namespaces stop, and return with refusals
+	106, 822, 847, // the uplink fails: after a single writer has moved, and under order: latency
+	113, 804, // refusals follow stopped Pods, or outlast the watcher
 }
 
 func TestLostClustersLeaveTheAnswers(t *testing.T) {

@@ -31,8 +31,10 @@ var (
 // What the checks of a port have seen.
 var (
 	replies     = repliedAt(secondsAgo(1))
-	onlyAccepts = Observation{CheckedAt: secondsAgo(1), RepliedAt: secondsAgo(1), IsHollow: true, DoubtedSince: secondsAgo(600)}
-	awaitsTurn  = repliedAt(secondsAgo(9)) // before the ports that have stopped fell silent
+	onlyAccepts = Observation{
+		CheckedAt: secondsAgo(1), RepliedAt: secondsAgo(1), AcceptedAt: secondsAgo(1), IsHollow: true, DoubtedSince: secondsAgo(600),
+	}
+	awaitsTurn = repliedAt(secondsAgo(9)) // before the ports that have stopped fell silent
 
 	missedOneCheck   = Observation{CheckedAt: secondsAgo(3), RepliedAt: secondsAgo(8), SilentSince: secondsAgo(3)}
 	missedFirstCheck = Observation{CheckedAt: secondsAgo(3), SilentSince: secondsAgo(3)}

@@ -16,7 +16,7 @@ func (in *Input) discountRefusals() observations {
 	// A tenant decides whether a port that it has listed accepts, which must not decide for the Pods of other namespaces.
 	isAssigned := func(o *Observation) bool { return o.isOfCluster() && o.Listers == "" }
 	lastAccept := all.filter(isAssigned).latest(func(o *Observation) time.Time { return o.AcceptedAt })
-	if lastAccept.IsZero() || lastAccept.Sub(in.LastHeartbeat).Abs() > sameOutage {
+	if lastAccept.Sub(in.LastHeartbeat).Abs() > sameOutage {
 		return all
 	}
 

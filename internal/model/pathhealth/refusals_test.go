@@ -151,6 +151,13 @@ func TestRefusalsForTheDead(t *testing.T) {
 	}
 }
 
+func TestExternalServersRefuseForThemselves(t *testing.T) {
+	ports := []Observation{port(pod, refusesAfter(secondsAgo(42))), port(externalDB, refusesSince(secondsAgo(600)))}
+	got := judge(Input{Heartbeat: HeartbeatStopped, LastHeartbeat: secondsAgo(40)}, ports)
+	require.Equal(t, Down, got.Endpoints)
+	require.Equal(t, Up, got.Paths[Path{Kind: External}].State)
+}
+
 func TestRefusalsAtNewWatcher(t *testing.T) {
 	refused := refusesSince(secondsAgo(40))
 	stateOf := func(origin Origin) State {
