@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
@@ -232,8 +231,7 @@ func (f *fleet) deleteTestServers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), kubeclient.RequestTimeout)
 	defer cancel()
 	_ = f.inParallel(func(ctx context.Context, c *cluster) error {
-		err := kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, kubeclient.TestNamespace, metav1.DeleteOptions{}))
-		if err != nil {
+		if err := verify.DeleteServer(ctx, &c.Cluster); err != nil {
 			f.report(c, "delete the namespace %s: %v", kubeclient.TestNamespace, err)
 		}
 		return nil

@@ -117,6 +117,17 @@ func (s *Site) StartServer(ctx context.Context, clients []string) error {
 	})
 }
 
+// DeleteServer deletes the test namespace of a cluster, if there is one.
+func DeleteServer(ctx context.Context, c *kubeclient.Cluster) error {
+	// Kubernetes deletes the Pods of a namespace first. Its exports would be without any for some seconds, which makes
+	// `isthmus failover check` fail. An error here changes only that.
+	services := c.Client.CoreV1().Services(kubeclient.TestNamespace)
+	for _, name := range []string{"hello-" + c.Name, "addr-" + c.Name} {
+		_ = services.Delete(ctx, name, metav1.DeleteOptions{})
+	}
+	return kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, kubeclient.TestNamespace, metav1.DeleteOptions{}))
+}
+
 // PlannedObjects returns the test server's objects as far as they are known before Isthmus is installed. podFields is YAML for the
 // Pod's spec.
 func (s *Site) PlannedObjects(image string, clients []string, podFields string) ([]*unstructured.Unstructured, error) {

@@ -177,3 +177,32 @@ func TestPlannedObjectsQuoteValues(t *testing.T) {
 		require.Equal(t, []any{map[string]any{"name": "AGENTS_NAMESPACE", "value": text}}, server["env"])
 	}
 }
+
+// TestDeleteServerLeavesNoExportWithoutPods has no namespace controller, as in the first seconds of a namespace's deletion.
+func TestDeleteServerLeavesNoExportWithoutPods(t *testing.T) {
+	client := fakekube.New(&corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: kubeclient.TestNamespace}})
+	site := &Site{Cluster: &kubeclient.Cluster{Name: "west", Client: client}, Values: map[string]any{"expose": "tunnel"}}
+	services := client.CoreV1().Services(kubeclient.TestNamespace)
+
+	objects, err := site.PlannedObjects("isthmus", nil, "")
+	require.NoError(t, err)
+	for _, object := range objects {
+		if object.GetKind() == "Service" {
+			service := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: object.GetName(), Namespace: kubeclient.TestNamespace}}
+			_, err := services.Create(t.Context(), service, metav1.CreateOptions{})
+			require.NoError(t, err)
+		}
+	}
+	countServices := func() int {
+		list, err := services.List(t.Context(), metav1.ListOptions{})
+		require.NoError(t, err)
+		return len(list.Items)
+	}
+	require.Equal(t, 2, countServices())
+
+	require.NoError(t, DeleteServer(t.Context(), site.Cluster))
+	require.Zero(t, countServices())
+	_, err = client.CoreV1().Namespaces().Get(t.Context(), kubeclient.TestNamespace, metav1.GetOptions{})
+	require.Error(t, err)
+	require.NoError(t, DeleteServer(t.Context(), site.Cluster), "a second call finds nothing")
+}
