@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
