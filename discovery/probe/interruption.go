@@ -38,11 +38,12 @@ const (
 
 // neighbourhoodOf returns the neighbours of a gateway that takes turns, or nil for any other probe.
 func (g *group) neighbourhoodOf(p *targetProbe) *neighbourhood {
-	key := neighbourhoodKey{address: p.observed.Address()}
+	var key neighbourhoodKey
 	switch {
 	case !p.isGateway() || p.observed.Origin == noOrigin:
 		return nil
 	case p.turn.IsCrowded():
+		key = neighbourhoodKey{address: p.observed.Address()}
 	case g.exceedsCheckQuota():
 		key = neighbourhoodKey{path: p.observed.Path(), address: pathhealth.Address{Listers: p.observed.Listers}}
 	default:

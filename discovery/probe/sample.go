@@ -12,7 +12,7 @@ import (
 
 // On a shared network, clients connect to a remote cluster's endpoints without a gateway. That cluster reports their
 // readiness, but cannot report its own loss. So the prober checks a sample: a few endpoints and the gossip addresses.
-// If these endpoints are silent, it checks some more, the spares.
+// If these endpoints fail, it checks some more, the spares.
 
 const (
 	// fewEndpoints is how many endpoints of each IP family are always checked.

@@ -44,7 +44,7 @@ func (p *prover) isOwnFault(failed export, standbys []export, f *fault) bool {
 		return true // no failed check has taken it out, so none can prove more
 	}
 
-	// Any pass ends an inferred failure, so all that have failed since it began show the same fault.
+	// Any passed check ends an inferred failure, so all ports that have failed since it began show the same fault.
 	failure := port.Failure
 	if isInferred {
 		f.firstFailed = cmp.Or(f.firstFailed, failure.First)
@@ -61,11 +61,12 @@ func (p *prover) isOwnFault(failed export, standbys []export, f *fault) bool {
 		}
 
 		for _, s := range witnesses {
+			hasAlwaysFailed := !s.hasEverPassed && s.working == nil
 			switch {
-			case mayHaveLeftBefore && (s.hasEverPassed || s.working != nil), s.hasPassedDuring(failure):
+			case mayHaveLeftBefore && !hasAlwaysFailed, s.hasPassedDuring(failure):
 				return true
-			case s.working == nil: // it shares the fault
-			case s.working.Passes[1].After(failure.First):
+			case s.working == nil: // the standby shares the fault
+			case s.working.Passes[1].After(failure.First): // only the export's next failure is missing
 				p.await(failed.Cluster, port.Port)
 			default:
 				p.await(standby.Cluster, s.working.Port)
@@ -118,8 +119,8 @@ func (p *prover) findWitnesses(standby export, isFailureInferred bool) []*summar
 		return r.around(standby, ports)
 	}
 
-	// A cluster may have more single writers than can be checked out of turn. Any pass on the standby's path then has to do. It
-	// does as well as the standby's own if the failed export has lost its whole path.
+	// Where ports take turns, a passed check of any port on the standby's path counts in two cases: the failed export has lost
+	// its whole path or address, or more standbys await a check than can get one out of turn.
 	ownSummary := summarize(own)
 	isOneTooMany := len(p.awaited[standby.Cluster]) >= maxAwaited && ownSummary.working != nil
 	if r.takeTurns && (isFailureInferred || isOneTooMany) {

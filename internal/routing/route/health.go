@@ -15,7 +15,7 @@ import (
 // about each remote cluster. The second half of the file turns these into the health of each hop, and the first half
 // turns that into the Health of the export. discovery/locality/eligibility.go then compares the exports.
 //
-// A single writer is a service with priorities or a failover delay. Moving one by mistake can split a database.
+// A single writer is a service with priorities or a failover delay. A false failover of one can split a database.
 //
 //	row  evidence about an export                              ordinary service           single writer
 //	1    its own check passes                                  stays                      stays
