@@ -7,15 +7,18 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
-// TestDockerContext evaluates .dockerignore with Docker's library. The context must have no keys, and all tracked
-// files: otherwise the image's version ends in "+dirty".
+// TestDockerContext evaluates .dockerignore with Docker's library. The context must have none of the user's keys, and all
+// tracked files: otherwise the image's version ends in "+dirty".
 func TestDockerContext(t *testing.T) {
 	t.Parallel()
 	w := newWorkstation(t)
@@ -50,4 +53,28 @@ func TestDockerContext(t *testing.T) {
 	}))
 	require.Empty(t, untracked)
 	require.Empty(t, missing, "add these to .dockerignore")
+}
+
+// TestFixtureKeysStayOut checks that the private keys among the tracked files are neither in the chart nor in the binary, which is all
+// that the image gets from the context.
+func TestFixtureKeysStayOut(t *testing.T) {
+	t.Parallel()
+	w := newWorkstation(t)
+	binary, err := os.ReadFile(need.Path(t, "ISTHMUS_BIN", "build"))
+	require.NoError(t, err)
+
+	keys := 0
+	for _, name := range w.tracked {
+		if filepath.Ext(name) != ".key" && filepath.Base(name) != "invitation.yaml" {
+			continue
+		}
+		keys++
+		require.Contains(t, name, "/testdata/stored/")
+		require.False(t, strings.HasPrefix(name, "deploy/"), "%s is in the chart", name)
+
+		key, err := os.ReadFile(filepath.Join(w.clone, name))
+		require.NoError(t, err)
+		require.False(t, bytes.Contains(binary, key), "%s is embedded", name)
+	}
+	require.NotZero(t, keys)
 }

@@ -42,9 +42,10 @@ func files(t *testing.T, fit func(name string) bool) []string {
 		if err != nil {
 			return err
 		}
-		// Skip build output, downloads and the demo's files.
+		// Skip build output, downloads, the demo's files and the fixtures of stored data.
 		name := entry.Name()
-		if entry.IsDir() && (slices.Contains([]string{"bin", "build", "isthmus-demo", "node_modules"}, name) || len(name) > 2 && name[0] == '.') {
+		isSkipped := slices.Contains([]string{"bin", "build", "isthmus-demo", "node_modules", "stored"}, name)
+		if entry.IsDir() && (isSkipped || len(name) > 2 && name[0] == '.') {
 			return fs.SkipDir
 		}
 		if !entry.IsDir() && fit(name) {

@@ -1,0 +1,295 @@
+Clusters:
+- Cluster:
+    Features:
+    - tolerant
+    - drain
+    - revoke
+    - close
+    - relay
+    - identity
+    - priority
+    - max-requests
+    - instance
+    GatewaySets:
+    - Gateways:
+      - Addresses:
+        - 192.0.2.2
+        Check: 4
+        Kind: 1
+        Port: 15443
+        Weight: 1
+      Name: default
+    Locality:
+      Region: region-east
+      Zone: zone-a
+    Name: east
+    ServiceCIDRs:
+    - 10.96.2.10/32
+    - 10.96.2.12/31
+    - 10.96.2.20/32
+    Tunnel:
+    - Addresses:
+      - 192.0.2.2
+      Check: 2
+      Kind: 6
+      Port: 7947
+    UID: 5FMSHP5P7TE3M4R2GVIYDF7L5E
+    Version: (devel)
+  Services: 5
+  Version:
+    Epoch: 1799175408194
+    Seq: 4
+- Cluster:
+    GatewaySets:
+    - Gateways:
+      - Addresses:
+        - 192.0.2.3
+        Check: 4
+        Kind: 1
+        Port: 15443
+        Weight: 1
+      Name: default
+    Locality:
+      Region: region-north
+      Zone: zone-a
+    Name: north
+    ServiceCIDRs:
+    - 10.96.3.20/31
+    UID: LOGLXRHDRJBSAZ4CJPRTT3BGP7
+  Services: 2
+  Version:
+    Epoch: 1799175411745
+    Seq: 1
+- Cluster:
+    Features:
+    - tolerant
+    - drain
+    - revoke
+    - close
+    - relay
+    - identity
+    - priority
+    - max-requests
+    - instance
+    GatewaySets:
+    - Gateways:
+      - Addresses:
+        - 192.0.2.6
+        Check: 4
+        Kind: 1
+        Port: 15443
+        Weight: 1
+      Name: default
+    Locality:
+      Region: region-partner
+      Zone: zone-a
+    Name: partner
+    ServiceCIDRs:
+    - 10.96.6.22/32
+    UID: QCITHC4YNZV7XOEDCM3KS6WZEC
+    Version: (devel)
+  Services: 1
+  Version:
+    Epoch: 1799175411524
+    Seq: 1
+Hosts:
+  shop.apps.example.com:
+  - Addresses:
+    - 192.0.2.2
+    Check:
+      Check: 3
+      Port: 80
+    Cluster: east
+    FollowsRedirect: true
+    Name: shop.apps.example.com
+    Namespace: shop
+    Object: Ingress web
+    Priority: 2
+    ServerName: shop.apps.example.com
+    Since: 1799175407
+    Weight: 1
+Services:
+  cart.shop:
+    east:
+      ClusterIPs:
+      - 10.96.2.13
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Kind: 1
+      Name: cart
+      Namespace: shop
+      Ports:
+      - Name: http
+        Port: 5012
+        Protocol: 1
+      Tunnel: true
+  catalog.shop:
+    partner:
+      ClusterIPs:
+      - 10.96.6.22
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Kind: 1
+      Name: catalog
+      Namespace: shop
+      Ports:
+      - Name: http
+        Port: 80
+        Protocol: 1
+  db.shop:
+    east:
+      CheckLocal: true
+      Clients:
+      - north
+      - west/shop
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Endpoints:
+      - Addr: 10.2.11.1
+        Hostname: db-0
+        Ready: true
+        Zone: zone-a
+      - Addr: 10.2.11.2
+        Hostname: db-1
+        Ready: true
+        Zone: zone-b
+      - Addr: 10.2.11.3
+        Hostname: db-2
+        Zone: zone-a
+      Kind: 2
+      Name: db
+      Namespace: shop
+      Ports:
+      - Name: sql
+        Port: 5432
+        Protocol: 1
+      Tunnel: true
+  invoices.billing:
+    east:
+      CheckLocal: true
+      ClientAffinity: true
+      Clients:
+      - west/billing
+      - west/shop/api
+      ClusterIPs:
+      - 10.96.2.12
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Kind: 1
+      Name: invoices
+      Namespace: billing
+      Ports:
+      - Name: grpc
+        Port: 9000
+        Protocol: 1
+      - Name: stats
+        Port: 8125
+        Protocol: 2
+      Tunnel: true
+  search.shop:
+    east:
+      ClusterIPs:
+      - 10.96.2.20
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Drained: true
+      GatewaySet: default
+      Kind: 1
+      Name: search
+      Namespace: shop
+      Ports:
+      - Name: http
+        Port: 80
+        Protocol: 1
+    north:
+      ClusterIPs:
+      - 10.96.3.20
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Total: 1
+        Zone: zone-b
+      Kind: 1
+      Name: search
+      Namespace: shop
+      Ports:
+      - Name: http
+        Port: 80
+        Protocol: 1
+  vault.secret:
+    north:
+      ClusterIPs:
+      - 10.96.3.21
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Kind: 1
+      Name: vault
+      Namespace: secret
+      Ports:
+      - Name: http
+        Port: 80
+        Protocol: 1
+  web.shop:
+    east:
+      Aliases:
+      - www.shop.example
+      ClusterIPs:
+      - 10.96.2.10
+      Counts:
+      - Ready: 1
+        Total: 2
+        Zone: zone-a
+      - Ready: 1
+        Total: 1
+        Zone: zone-b
+      Failover:
+        Priority: 1
+      Kind: 1
+      Name: web
+      Namespace: shop
+      PerRequest: true
+      Pods:
+        BesideClusterIP: true
+        Groups:
+        - Addrs:
+          - 10.2.10.1
+          - 10.2.10.2
+          Ports:
+          - 80
+      Ports:
+      - Name: http
+        Port: 80
+        Protocol: 1
+      Tunnel: true
+      Weight: 3

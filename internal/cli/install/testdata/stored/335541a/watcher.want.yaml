@@ -1,0 +1,27 @@
+Cluster: west
+Clusterset: prod
+Expose:
+  Type: NodePort
+Forget: 48h0m0s
+Import:
+  Deny:
+  - lab
+  Owners:
+    billing:
+    - east
+  Rules:
+  - Bytes: 4194304
+    Clusters:
+    - north
+    Namespaces:
+    - shop
+    NoAliases: true
+    Services: 500
+Join:
+- 192.0.2.2:7946
+MCS: true
+Routing:
+  Failover:
+  - From: region-west
+    To:
+    - region-east
