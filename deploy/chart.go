@@ -5,8 +5,9 @@ import (
 	"embed"
 	"io/fs"
 
-	"helm.sh/helm/v3/pkg/chart"
-	"helm.sh/helm/v3/pkg/chart/loader"
+	"helm.sh/helm/v4/pkg/chart/loader/archive"
+	chart "helm.sh/helm/v4/pkg/chart/v2"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
 )
 
 //go:embed Chart.yaml values.yaml values.schema.json templates/* base/*.yaml
@@ -18,13 +19,13 @@ var files embed.FS
 
 // Chart returns this directory as a Helm chart.
 func Chart() (*chart.Chart, error) {
-	var all []*loader.BufferedFile
+	var all []*archive.BufferedFile
 	err := fs.WalkDir(files, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
 		data, err := files.ReadFile(name)
-		all = append(all, &loader.BufferedFile{Name: name, Data: data})
+		all = append(all, &archive.BufferedFile{Name: name, Data: data})
 		return err
 	})
 	if err != nil {

@@ -5,10 +5,11 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	helmchart "helm.sh/helm/v3/pkg/chart"
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	helmchart "helm.sh/helm/v4/pkg/chart/v2"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	"helm.sh/helm/v4/pkg/engine"
 )
 
 // TestNotesWarnOfOtherDeletions: `helm uninstall` can delete more than Isthmus.
@@ -28,7 +29,7 @@ func TestNotesWarnOfOtherDeletions(t *testing.T) {
 				given = map[string]any{"isthmus": given}
 			}
 
-			values, err := chartutil.ToRenderValues(root, given, chartutil.ReleaseOptions{Name: "mesh", Namespace: "edge"}, nil)
+			values, err := commonutil.ToRenderValues(root, given, common.ReleaseOptions{Name: "mesh", Namespace: "edge"}, nil)
 			require.NoError(t, err)
 			texts, err := engine.Render(root, values)
 			require.NoError(t, err)

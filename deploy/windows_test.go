@@ -10,9 +10,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	"helm.sh/helm/v4/pkg/engine"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
 
@@ -51,7 +52,7 @@ func renderDirectory(t *testing.T, dir string) (map[string][]*unstructured.Unstr
 	require.NoError(t, err)
 	var given map[string]any
 	require.NoError(t, yaml.Unmarshal([]byte(allFeatures), &given))
-	values, err := chartutil.ToRenderValues(loaded, given, chartutil.ReleaseOptions{Name: "isthmus", Namespace: "isthmus"}, nil)
+	values, err := commonutil.ToRenderValues(loaded, given, common.ReleaseOptions{Name: "isthmus", Namespace: "isthmus"}, nil)
 	require.NoError(t, err)
 	texts, err := engine.Render(loaded, values)
 	objects := map[string][]*unstructured.Unstructured{}

@@ -22,8 +22,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/engine"
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
@@ -174,12 +175,12 @@ func forwardToPod(w http.ResponseWriter, r *http.Request) {
 func installChart(t *testing.T) *apiServer {
 	chart, err := deploy.Chart()
 	require.NoError(t, err)
-	given, err := chartutil.ReadValues([]byte(valuesWithPasswords))
+	given, err := common.ReadValues([]byte(valuesWithPasswords))
 	require.NoError(t, err)
-	release := chartutil.ReleaseOptions{Name: "isthmus", Namespace: "edge", IsInstall: true}
-	capabilities := chartutil.DefaultCapabilities.Copy()
-	capabilities.KubeVersion = chartutil.KubeVersion{Version: "v1.37.0", Major: "1", Minor: "37"}
-	values, err := chartutil.ToRenderValues(chart, given, release, capabilities)
+	release := common.ReleaseOptions{Name: "isthmus", Namespace: "edge", IsInstall: true}
+	capabilities := common.DefaultCapabilities.Copy()
+	capabilities.KubeVersion = common.KubeVersion{Version: "v1.37.0", Major: "1", Minor: "37"}
+	values, err := commonutil.ToRenderValues(chart, given, release, capabilities)
 	require.NoError(t, err)
 	files, err := engine.Render(chart, values)
 	require.NoError(t, err)

@@ -25,8 +25,8 @@ import (
 	"time"
 
 	"golang.org/x/mod/module"
-	helm "helm.sh/helm/v3/pkg/chart"
-	"helm.sh/helm/v3/pkg/chartutil"
+	"helm.sh/helm/v4/pkg/chart/common"
+	chartutil "helm.sh/helm/v4/pkg/chart/v2/util"
 
 	"github.com/isthmus-dns/isthmus/deploy"
 )
@@ -216,7 +216,7 @@ func (r *release) writeChart() error {
 	if err != nil {
 		return err
 	}
-	chart.Files = append(chart.Files, &helm.File{Name: "README.md", Data: relativeLink.ReplaceAll(readme, []byte("]("+repoURL+"/blob/"+r.commit+"/deploy/$1"))})
+	chart.Files = append(chart.Files, &common.File{Name: "README.md", Data: relativeLink.ReplaceAll(readme, []byte("]("+repoURL+"/blob/"+r.commit+"/deploy/$1"))})
 	for _, file := range chart.Raw {
 		if file.Name == chartutil.ValuesfileName {
 			const local = "\n  repository: isthmus\n"

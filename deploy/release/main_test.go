@@ -21,9 +21,10 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/stretchr/testify/require"
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	"helm.sh/helm/v4/pkg/engine"
 
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
@@ -145,7 +146,7 @@ func requireChart(t *testing.T) {
 			require.NotContains(t, string(file.Data), "](../")
 		}
 	}
-	values, err := chartutil.ToRenderValues(chart, map[string]any{"clusterset": "prod", "cluster": "west"}, chartutil.ReleaseOptions{Namespace: "isthmus"}, nil)
+	values, err := commonutil.ToRenderValues(chart, map[string]any{"clusterset": "prod", "cluster": "west"}, common.ReleaseOptions{Namespace: "isthmus"}, nil)
 	require.NoError(t, err)
 	objects, err := engine.Render(chart, values)
 	require.NoError(t, err)

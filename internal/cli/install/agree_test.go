@@ -14,9 +14,10 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"helm.sh/helm/v3/pkg/chart"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	chart "helm.sh/helm/v4/pkg/chart/v2"
+	"helm.sh/helm/v4/pkg/engine"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/isthmus-dns/isthmus/deploy"
@@ -125,20 +126,20 @@ func configOnly(t *testing.T, keep ...string) *chart.Chart {
 	c, err := deploy.Chart()
 	require.NoError(t, err)
 	c.Values["expose"] = nil
-	c.Files = slices.DeleteFunc(c.Files, func(f *chart.File) bool { return path.Base(f.Name) != "Corefile" })
-	c.Templates = slices.DeleteFunc(c.Templates, func(f *chart.File) bool {
+	c.Files = slices.DeleteFunc(c.Files, func(f *common.File) bool { return path.Base(f.Name) != "Corefile" })
+	c.Templates = slices.DeleteFunc(c.Templates, func(f *common.File) bool {
 		return path.Ext(f.Name) != ".tpl" && !slices.Contains(append(keep, "configmaps.yaml"), path.Base(f.Name))
 	})
 	return c
 }
 
 func renderWatcherYAML(t *testing.T, c *chart.Chart, text string) (string, error) {
-	given, err := chartutil.ReadValues([]byte(text))
+	given, err := common.ReadValues([]byte(text))
 	require.NoError(t, err, text)
 	if given["expose"] == nil {
 		given["expose"] = ""
 	}
-	all, err := chartutil.ToRenderValues(c, given, chartutil.ReleaseOptions{Name: "isthmus", Namespace: namespace}, nil)
+	all, err := commonutil.ToRenderValues(c, given, common.ReleaseOptions{Name: "isthmus", Namespace: namespace}, nil)
 	if err != nil {
 		return "", err
 	}

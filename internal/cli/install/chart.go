@@ -10,8 +10,9 @@ import (
 	"strconv"
 	"strings"
 
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/engine"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -33,16 +34,15 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	if values.Expose.IsSet(c.values) {
 		values.Expose.Set(chart.Values, nil) // otherwise Helm warns on stderr that a table replaces a string
 	}
-	capabilities := chartutil.DefaultCapabilities.Copy()
-	version, err := chartutil.ParseKubeVersion(c.Version)
+	capabilities := common.DefaultCapabilities.Copy()
+	version, err := common.ParseKubeVersion(c.Version)
 	if err != nil {
 		return nil, err
 	}
 	capabilities.KubeVersion = *version
-	capabilities.KubeVersion.Version = c.Version // with the platform's suffix, as in `helm install`
 	capabilities.APIVersions = append(capabilities.APIVersions, c.APIs...)
-	release := chartutil.ReleaseOptions{Name: "isthmus", Namespace: c.ownNamespace(), IsInstall: true}
-	all, err := chartutil.ToRenderValues(chart, c.withPartners(), release, capabilities)
+	release := common.ReleaseOptions{Name: "isthmus", Namespace: c.ownNamespace(), IsInstall: true}
+	all, err := commonutil.ToRenderValues(chart, c.withPartners(), release, capabilities)
 	if err != nil {
 		return nil, err
 	}

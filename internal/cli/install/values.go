@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/semver"
-	"helm.sh/helm/v3/pkg/chartutil"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -31,7 +31,7 @@ func (f *fleet) chooseValues(redetect bool) error {
 		if problems := validation.IsDNS1123Subdomain(f.Zone); len(problems) > 0 {
 			return fmt.Errorf("--zone %q: want a domain that you own, such as global.example.com", f.Zone)
 		}
-		f.Values = chartutil.CoalesceTables(map[string]any{"agent": map[string]any{"zones": []any{f.Zone}}}, f.Values)
+		f.Values = commonutil.CoalesceTables(map[string]any{"agent": map[string]any{"zones": []any{f.Zone}}}, f.Values)
 	}
 	for _, c := range f.clusters {
 		if err := f.checkVersion(c); err != nil {
@@ -77,7 +77,7 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 	if values.Expose.Has(given) { // its forms exclude one another
 		values.Expose.Delete(c.values)
 	}
-	c.values = chartutil.CoalesceTables(given, c.values)
+	c.values = commonutil.CoalesceTables(given, c.values)
 	if !values.Proxy.IsSet(c.values) { // `proxy: null` may be meant for another cluster, and the next run would call it unknown
 		values.Proxy.Delete(c.values)
 	}
