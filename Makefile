@@ -7,12 +7,9 @@ GO       ?= go
 BIN      := bin/isthmus
 BUILD    := build
 DEMO     := $(BUILD)/demo
-# The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
-baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/repo/release/$1.txt)
-BASELINES := $(foreach name,oldest protocol1 format3 format4 previous,$(call baseline-dir,$(name)))
-PROTOCOL1 := $(call baseline-dir,protocol1)
-PREVIOUS  := $(call baseline-dir,previous)
-RELEASES  := ISTHMUS_RELEASES=$(subst $() ,:,$(abspath $(BASELINES)))
+# The release that users upgrade from and roll back to. Its sources and its binary are kept in build/release.
+PREVIOUS := $(BUILD)/release/$(shell sed -n '1s/commit //p' test/repo/release/previous.txt)
+PREVIOUS_ENV := ISTHMUS_PREVIOUS=$(abspath $(PREVIOUS))
 FUZZTIME ?= 30s
 SERVER_FUZZTIME ?= 5m
 DEMO_DIR ?= isthmus-demo
@@ -42,7 +39,7 @@ INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATI
 .PHONY: build demo test help clean copy vet vet-macos lint fmt generate screenshot race integration page smoke e2e-packages \
   clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server mutate soak stress nightly vuln \
   newest-kubernetes coredns-versions churn \
-  bench bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline releases released
+  bench bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline previous previous-names
 
 include test/tools/programs.mk
 
@@ -122,8 +119,7 @@ vet: ## type-check all code, tests included
 	$(GO) vet -tags integration ./...
 	$(GO) list -export -tags demo ./cmd/isthmus >/dev/null
 
-# The directory of each wire schema, and after a colon the one that it has in older baselines.
-SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
+SCHEMAS := gossip/replica/wire internal/tunnel/wire internal/tunnel/relay/wire
 
 # What a new reader opens first. test/tools/dense checks these files whole, and others where they have changed.
 CORE_PACKAGES := plugin/isthmus internal/routing/route internal/routing/serving internal/model/liveness internal/model/pathhealth \
@@ -134,7 +130,7 @@ CORE_TREES := discovery gossip
 CORE_FILES = $(filter-out %_test.go %.pb.go,$(wildcard $(CORE_PACKAGES:%=%/*.go)) $(shell git ls-files $(CORE_TREES:%='%/*.go')))
 
 # The linter yields to tests that run beside it.
-lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
+lint: | $(LINT) $(BUF) $(ACTIONLINT) $(PREVIOUS) ## run linters; check formatting and the wire schema
 	GOGC=400 GOMEMLIMIT=6GiB nice -n 19 test/tools/lint $(LINT)
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
@@ -142,19 +138,16 @@ lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatti
 	@$(GO) run ./test/tools/dense $$(git hash-object -t tree /dev/null) $(CORE_FILES)
 	$(ACTIONLINT) .github/workflows/*.yaml
 	$(BUF) lint
-	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \
-	  test ! -d $$release/$$old || $(BUF) breaking $${places%%:*} --against $$release/$$old; done; done; done
-	test/repo/release/apidiff $(PROTOCOL1) $(PREVIOUS)
+	@set -ex; for schema in $(SCHEMAS); do $(BUF) breaking $$schema --against $(PREVIOUS)/$$schema; done
 
 fmt: ## format the sources
 	$(GO) run $(GOFUMPT) -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')
 
-generate: | $(BUF) ## generate the wire code, the chart's schema, the references, and the list of new public names
+generate: | $(BUF) ## generate the wire code, the chart's schema and the references
 	$(BUF) generate
 	$(GO) test -count=1 -run TestSchema ./internal/config -write
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
 	$(GO) test -count=1 ./test/repo/reference -write
-	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
 
 screenshot: $(DEMO) tools ## update the picture of the web UI in the README
 	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
@@ -175,30 +168,30 @@ RACE_FLAGS := -race -gcflags=all=-dwarf=false $(UNINSTRUMENTED:%=-gcflags=%=-rac
 race: ## run the unit tests of concurrent code under the race detector, without the long ones
 	@CGO_ENABLED=1 GOMAXPROCS=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) $(RACE_FLAGS) -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
 
-$(BASELINES):
+$(PREVIOUS):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
-	  echo "make: the baseline, commit $(@F), is not in this clone: run git fetch --unshallow" >&2; exit 2; }
+	  echo "make: the previous release, commit $(@F), is not in this clone: run git fetch --unshallow" >&2; exit 2; }
 	@rm -rf $@.new && mkdir -p $@.new && git archive $(@F) | tar -x -C $@.new && mv $@.new $@
 
-$(BUILD)/release/%/bin/isthmus: | $(BUILD)/release/%
+$(PREVIOUS)/bin/isthmus: | $(PREVIOUS)
 	mkdir -p $(@D) && cd $| && $(LINK_ONCE) ./cmd/isthmus bin/isthmus
 
-releases: $(BASELINES:%=%/bin/isthmus)
+previous: $(PREVIOUS)/bin/isthmus
 
 KUBE := $(BUILD)/kube
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(KUBE) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
-  ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
+  ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(PREVIOUS_ENV)
 
 # KUBECONFIGS=a:b tests existing clusters, and needs IMAGES. See test/clusters/README.md.
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
-  ISTHMUS_ARGOCD=$(ARGOCD) ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
+  ISTHMUS_ARGOCD=$(ARGOCD) ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(PREVIOUS_ENV) \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) ISTHMUS_OLDEST_KUBE=$(OLDEST_KUBE) \
   ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
 page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
 	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
 
-integration: copy tools kube coredns certmanager deploy-tools releases ## test whole processes, with real API servers, older releases and resolvers
+integration: copy tools kube coredns certmanager deploy-tools previous ## test whole processes, with real API servers, the previous release and resolvers
 	@$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -tags integration -count=1 -p 3 -timeout 40m \
 	  -run '^($(INTEGRATION_TESTS))$$' $(INTEGRATION_PACKAGES)
 
@@ -236,7 +229,7 @@ endif
 
 # Each group has a rig of its own. Two run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes argocd certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
+clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes argocd certmanager deploy-tools previous) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
 	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
 
 cluster-groups: ## list the groups, which the nightly workflow reads
@@ -249,8 +242,8 @@ clusters-%:
 gameday: copy tools rig coredns traefik ## measure failover for each fault and kind of name; ROW=Crash runs one row
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 60m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
 
-published: copy tools releases ## test published host names through Unbound and BIND, with outages behind nginx, Zonemaster and Pebble: 5 minutes
-	ISTHMUS_SOAK=1 $(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -count=1 -v -timeout 15m ./test/long/published/
+published: copy tools previous ## test published host names through Unbound and BIND, with outages behind nginx, Zonemaster and Pebble: 5 minutes
+	ISTHMUS_SOAK=1 $(PREVIOUS_ENV) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -count=1 -v -timeout 15m ./test/long/published/
 
 e2e: $(if $(KUBECONFIGS),,integration page platforms smoke) clusters ## run integration, page, platforms, smoke and clusters
 
@@ -272,7 +265,7 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
 
 # The other tests have no full length: make clusters runs them.
-e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
+e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools previous) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run '^Test(Clusters|Connect|MongoDB)$$' ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
@@ -335,8 +328,8 @@ bench-propagation: build kube ## measure how long a change takes to reach a remo
 bench-dns: build tools ## compare CPU per query with Knot and CoreDNS's hosts plugin
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Chart|DNSPerf' -benchtime 1x -timeout 30m ./test/long/dnsperf/
 
-bench-published: build tools releases ## compare the name server for published hosts with Knot and gdnsd, and measure its memory
-	$(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Publish -benchtime 1x -timeout 20m ./test/long/dnsperf/
+bench-published: build tools ## compare the name server for published hosts with Knot and gdnsd, and measure its memory
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Publish -benchtime 1x -timeout 20m ./test/long/dnsperf/
 
 bench-tunnel: build tools ## compare the tunnel with HAProxy
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/long/tunnel/
@@ -365,11 +358,10 @@ publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it
 
 COMMIT ?= HEAD
 
-baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEAD)
+baseline: ## make COMMIT (HEAD) the previous release of the compatibility checks, and list its names
 	@commit=$$(git rev-parse --verify -q '$(COMMIT)^{commit}') || { echo "make: COMMIT=$(COMMIT) is not a commit of this clone" >&2; exit 2; }; \
 	  sed -i "1s/.*/commit $$commit/" test/repo/release/previous.txt
-	+$(MAKE) released
+	+$(MAKE) previous-names
 
-released: releases
-	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release -write
-	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
+previous-names: previous
+	$(PREVIOUS_ENV) $(GO) test -tags integration -count=1 -run TestListOfNames ./test/repo/release -write

@@ -27,11 +27,11 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
-// releaseDeployDir returns a copy of a release's deploy directory.
-func releaseDeployDir(t *testing.T, r testcluster.Release) string {
+// releaseDeployDir returns a copy of the previous release's deploy directory.
+func releaseDeployDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "deploy")
-	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(r.Source, "deploy"))))
+	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(testcluster.Previous(t).Source, "deploy"))))
 	return dir
 }
 
@@ -112,16 +112,12 @@ func desiredState(object *unstructured.Unstructured) map[string]any {
 // generated is a ConfigMap's name with kustomize's hash of its content.
 var generated = regexp.MustCompile(`^ConfigMap isthmus-\S+-[a-z0-9]{10}$`)
 
-// TestUpgradeFromRelease applies the manifests over those of each baseline release. No object may be rejected or
+// TestUpgradeFromRelease applies the manifests over those of the previous release. No object may be rejected or
 // recreated, so that Services keep their addresses. The result must equal a new installation, except for the leftovers
 // that docs/upgrading.md prunes.
 func TestUpgradeFromRelease(t *testing.T) {
 	t.Parallel()
-	testcluster.EachRelease(t, testUpgradeFromRelease)
-}
-
-func testUpgradeFromRelease(t *testing.T, r testcluster.Release) {
-	old, now := kustomizeYAML(t, filepath.Join(releaseDeployDir(t, r), "base")), kustomizeYAML(t, "base")
+	old, now := kustomizeYAML(t, filepath.Join(releaseDeployDir(t), "base")), kustomizeYAML(t, "base")
 	kinds := kindsOf(append(decode(t, old), decode(t, now)...)...)
 	clusters := kubetest.StartAll(t, 2)
 	upgraded, fresh := newKubectl(t, clusters[0]), newKubectl(t, clusters[1])
@@ -149,9 +145,7 @@ func testUpgradeFromRelease(t *testing.T, r testcluster.Release) {
 
 	upgraded.do(now, append([]string{"apply", "-f", "-"}, pruneFlags(t)...)...)
 	for name := range appliedObjects(t, clusters[0], kinds) {
-		if want[name] == nil { // of a time when they had no labels
-			require.Empty(t, first[name].GetLabels(), name)
-		}
+		require.Contains(t, want, name, "was not pruned")
 	}
 	upgraded.do(now, "delete", "--wait=false", "-f", "-")
 	for name, object := range appliedObjects(t, clusters[0], kinds) {
@@ -198,10 +192,16 @@ func TestPruneKeepsActiveConfigMaps(t *testing.T) {
 // TestHelmKeepsOldConfigurations checks that old Pods can restart with their configuration during a failed upgrade.
 func TestHelmKeepsOldConfigurations(t *testing.T) {
 	t.Parallel()
-	testcluster.EachRelease(t, testHelmKeepsOldConfigurations)
+	t.Run("defaults", func(t *testing.T) { testHelmKeepsOldConfigurations(t, true) })
+	t.Run("without the tunnel and the strict settings", func(t *testing.T) { testHelmKeepsOldConfigurations(t, false) })
 }
 
-func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
+// laxValues turn off what an upgrade must not turn on, although it does not repeat these values.
+const laxValues = "tunnel.enabled=false,podIdentity=false,security.isolateNamespaces=false,security.checkLocalClients=false," +
+	"security.closeDenied=false,security.restrictReports=false,security.restrictWatcherReports=false"
+
+func testHelmKeepsOldConfigurations(t *testing.T, hasDefaults bool) {
+	t.Parallel()
 	c := kubetest.Start(t)
 	access := adminKubeconfig(t, c)
 	helm := func(args ...string) {
@@ -225,7 +225,11 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 		return watchers, agents
 	}
 	const values = "clusterset=prod,cluster=west"
-	helm("install", "isthmus", releaseDeployDir(t, r), unvalidated, "--create-namespace", "--set", values)
+	install := []string{"install", "isthmus", releaseDeployDir(t), unvalidated, "--create-namespace", "--set", values}
+	if !hasDefaults {
+		install = append(install, "--set", laxValues)
+	}
+	helm(install...)
 	watchers, agents := running()
 	watcherYAML, corefile := reads(watchers.Spec.Template), reads(agents.Spec.Template)
 
@@ -239,16 +243,17 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	_, err = apps.ControllerRevisions("isthmus").Create(t.Context(), revision, metav1.CreateOptions{})
 	require.NoError(t, err)
 
-	helm("upgrade", "isthmus", chart, "--reuse-values", "--dry-run=server") // with the old chart's defaults, which lack new values
+	helm("upgrade", "isthmus", chart, "--reuse-values", "--dry-run=server") // with the old chart's defaults, which may lack new values
 	const changed = values + ",routing.order=latency,agent.zones={global,example.com}"
 	upgrade := []string{"upgrade", "isthmus", chart, "--set", changed}
 	for _, validation := range []string{unvalidated + "=false", unvalidated} { // the second one after a failure, perhaps
 		helm(append(upgrade, validation)...)
 		watchers, agents = running()
-		require.Contains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "latency")
-		require.Equal(t, r.HasTunnel(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "tunnel"), "an upgrade neither adds nor removes the tunnel")
-		require.Equal(t, r.IsStrict(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "security"), "an upgrade keeps routes and names")
-		require.Equal(t, r.IsStrict(), grantsPods(t, c), "an upgrade neither adds nor removes access to Pods")
+		upgraded := reads(watchers.Spec.Template).Data["watcher.yaml"]
+		require.Contains(t, upgraded, "latency")
+		require.Equal(t, hasDefaults, strings.Contains(upgraded, "tunnel"), "an upgrade neither adds nor removes the tunnel")
+		require.Equal(t, hasDefaults, strings.Contains(upgraded, "security"), "an upgrade keeps routes and names")
+		require.Equal(t, hasDefaults, grantsPods(t, c), "an upgrade neither adds nor removes access to Pods")
 		require.Contains(t, reads(agents.Spec.Template).Data["Corefile"], "example.com")
 		require.Equal(t, watcherYAML.Data, reads(set.Spec.Template).Data)
 		old, err := configs.Get(t.Context(), corefile.Name, metav1.GetOptions{})
@@ -265,7 +270,7 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	require.True(t, grantsPods(t, c))
 
 	helm("rollback", "isthmus", "1")
-	require.Equal(t, r.IsStrict(), grantsPods(t, c))
+	require.Equal(t, hasDefaults, grantsPods(t, c))
 	watchers, _ = running()
 	require.Equal(t, watcherYAML.Data, reads(watchers.Spec.Template).Data)
 }

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -139,14 +138,12 @@ func TestConnect(t *testing.T) {
 	invitation := filepath.Join(f.dir, "partner.yaml")
 	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner")), 0o600))
 	partner := *o
-	oldest := testcluster.Baseline(t, testcluster.Oldest)
-	partner.root, partner.program = t.TempDir(), oldest.Binary()
+	partner.root, partner.program = t.TempDir(), testcluster.Previous(t).Binary()
 	released := o.load(t, "rig.local/isthmus:released", partner.program)
-	east.kubectl(t, "-n demo annotate service one-east isthmus.dev/gateway=loadBalancer") // new clusters prefer the tunnel to it
 	partner.run(t, "connect --context north --invitation "+invitation+" --image "+released)
-	north.awaitCurl(t, "http://one-east.demo.global", "Name: east") // the last release connects to gateways
-	partner.run(t, "connect --context north --image "+released)     // without the CA key
-	f.logDuration(t, "a fourth one, by invitation and with the last release")
+	north.awaitCurl(t, "http://web.demo.global", "Name: east")
+	partner.run(t, "connect --context north --image "+released) // without the CA key
+	f.logDuration(t, "a fourth one, by invitation and with the previous release")
 
 	all := "--context west --context east --context central --context north"
 	testConnectUpgrade(t, o, all)
@@ -260,11 +257,8 @@ func (f *fleet) load(t *testing.T, image, program string) string {
 func testConnectUpgrade(t *testing.T, o *operator, all string) {
 	next := o.load(t, "rig.local/isthmus:2", o.program)
 	for _, c := range o.clusters {
-		name := "web.demo.global."
-		if c.name == "north" { // where this name has no address yet
-			name = "one-east.demo.global."
-		}
-		c.apply(t, replace(t, o.renderManifest(c, proberManifest), "NAMES", strconv.Quote(name), "AGENT_ADDRESS", c.service(t, "isthmus", "isthmus-dns").Spec.ClusterIP))
+		agents := c.service(t, "isthmus", "isthmus-dns").Spec.ClusterIP
+		c.apply(t, replace(t, o.renderManifest(c, proberManifest), "NAMES", `"web.demo.global."`, "AGENT_ADDRESS", agents))
 		c.awaitRollout(t, "demo", "daemonset/ask")
 	}
 	probers, err := o.probers(t.Context())
@@ -274,7 +268,7 @@ func testConnectUpgrade(t *testing.T, o *operator, all string) {
 	out := o.run(t, "connect "+all+" --image "+next)
 	end := time.Now()
 	require.Regexp(t, "west: exported Services use the tunnel, unless", out)
-	require.Regexp(t, "partner: exported Services without a gateway get a load balancer each", out, "north keeps what the last release chose")
+	require.Regexp(t, "partner: exported Services use the tunnel, unless", out)
 	queries, lost := 0, 0
 	for _, a := range probers {
 		var answers map[string]bool

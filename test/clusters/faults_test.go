@@ -20,7 +20,6 @@ type fault struct {
 	short, full time.Duration // how long it lasts, where that can be chosen
 	long        bool          // only at full length
 	lossy       float64       // the part of all answers that may be lost
-	early       bool          // clusters have a version that can't call through the tunnel
 
 	// prepare, if set, establishes the fault's preconditions. It is not measured.
 	prepare func(t *testing.T, f *fleet)
@@ -51,7 +50,7 @@ var faults = []fault{
 	{name: "clusters cut apart", rig: true, short: 8 * time.Second, full: 3 * time.Minute, do: partitionClusters},
 	{name: "LoadBalancer has no address, then another", short: 3 * time.Second, full: 30 * time.Second, do: balancerAddressChanges},
 	{name: "everything rolls", do: rollingRestart},
-	{name: "upgraded from an earlier version", rig: true, long: true, early: true, prepare: installOldestRelease, do: upgraded},
+	{name: "upgraded from the previous release", rig: true, long: true, prepare: installPreviousRelease, do: upgraded},
 	{name: "Secrets rotated", do: secretsRotated},
 	{name: "an agent crashes whenever it starts", rig: true, short: 20 * time.Second, full: 100 * time.Second, lossy: 0.01, do: agentCrashes},
 	{name: "a cluster cut off, all its Pods of the product replaced", rig: true, short: 15 * time.Second, full: time.Minute, do: replacedWhileCutOff},
@@ -93,9 +92,7 @@ func (m *measurement) run(t *testing.T, f *fleet) {
 		m.prepare(t, f)
 	}
 	f.awaitConverged(t, time.Now())
-	if !m.early {
-		f.clusters[0].awaitCurl(t, "http://called.demo.global", "Name: "+f.clusters[len(f.clusters)-1].name)
-	}
+	f.clusters[0].awaitCurl(t, "http://called.demo.global", "Name: "+f.clusters[len(f.clusters)-1].name)
 	before := map[*cluster]map[string]string{}
 	for _, c := range f.clusters {
 		before[c] = f.expectedAnswers(t, c)
@@ -120,13 +117,6 @@ func (m *measurement) run(t *testing.T, f *fleet) {
 	t.Logf("calls (made, lost, excused): through the tunnel %v, to the ordinary Service %v", m.tunnel, m.ordinary)
 	assert.Zero(t, m.wrong, "wrong answers, such as:\n%s", strings.Join(m.examples, "\n"))
 	assert.Greater(t, m.queries, 100, "too few queries")
-	if m.early { // virtual IPs are new, and these Pods look up names once
-		for _, c := range f.clusters {
-			c.kubectl(t, "-n demo rollout restart daemonset/ask")
-			c.awaitRollout(t, "demo", "daemonset/ask")
-		}
-		return
-	}
 	assert.Greater(t, m.tunnel.made, 100, "the Pods hardly called")
 }
 
@@ -144,7 +134,7 @@ func lostByChance() int {
 func (m *measurement) loses() bool {
 	ordinary := m.ordinary.lost * m.tunnel.made / max(m.ordinary.made, 1)
 	losesAnswers := m.lost > int(m.lossy*float64(m.queries))+lostByChance()
-	losesConnections := !m.early && m.tunnel.lost-m.tunnel.excused > 2*ordinary+2
+	losesConnections := m.tunnel.lost-m.tunnel.excused > 2*ordinary+2
 	return losesAnswers || losesConnections
 }
 

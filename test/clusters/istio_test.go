@@ -58,8 +58,8 @@ spec:
     - route: [{destination: {host: reviews, subset: v1}, weight: 75}, {destination: {host: reviews, subset: v3}, weight: 25}]
 `
 
-// TestSubsets follows docs/from-istio.md, with three versions of a service as in Istio's Bookinfo. East begins with a release
-// without subsets.
+// TestSubsets follows docs/from-istio.md, with three versions of a service as in Istio's Bookinfo. East begins with the
+// previous release.
 func TestSubsets(t *testing.T) {
 	s := startShop(t)
 	for _, c := range s.clusters {
@@ -71,7 +71,7 @@ func TestSubsets(t *testing.T) {
 		}
 	}
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Format4).Binary()
+	previous.program = testcluster.Previous(t).Binary()
 	previous.run(t, "connect --context west --context east --image "+s.load(t, "rig.local/isthmus:previous", previous.program))
 	s.connect(t, "--context west", shortGrace)
 	for _, c := range s.clusters {
@@ -91,13 +91,12 @@ func TestSubsets(t *testing.T) {
 	tester, others := s.startLoad(t, s.west, "load", "http://reviews:9080/#end-user=tester"), s.startLoad(t, s.west, "load", "http://reviews:9080/")
 	tester.awaitOnly(t, "west-v2")
 	began := time.Now()
-	awaitOutput(t, "cannot take over: subset v1 in east", explain)
+	awaitOutput(t, "VirtualService shop/reviews: applied\n", explain)
 	scaleV2(0)
-	tester.awaitOnly(t, "error")
+	tester.awaitOnly(t, "east-v2")
 
 	s.connect(t, "--context east", shortGrace)
 	tester.awaitOnly(t, "east-v2")
-	upgraded := time.Now()
 	for range 2 {
 		scaleV2(1)
 		tester.awaitOnly(t, "west-v2")
@@ -114,9 +113,8 @@ func TestSubsets(t *testing.T) {
 	t.Log(explain())
 	t.Log(s.run(t, "failover check reviews.shop --context west"))
 
-	tester.requireNoErrors(t, upgraded)
-	for from := range countReplies(tester.replies(t, began)) {
-		require.Regexp(t, "^(west-v2|east-v2|error.*)$", from)
+	for from := range tester.requireNoErrors(t, began) {
+		require.Regexp(t, "^(west-v2|east-v2)$", from)
 	}
 	counts := others.requireNoErrors(t, began)
 	require.Len(t, counts, 2)

@@ -73,7 +73,7 @@ func (r recipes) testDatabaseOnHTTPPort(t *testing.T, clients server, db databas
 		return
 	}
 
-	// An earlier release, or another cluster, may have set the annotation.
+	// A user may have set the annotation.
 	r.west.kubectl(t, "-n misnamed annotate service "+db.name+" isthmus.dev/balance=request")
 	awaitOutput(t, "balanced per request", func() (string, error) {
 		return r.operator.run(t, "explain "+db.name+".misnamed --context west"), nil

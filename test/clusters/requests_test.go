@@ -13,13 +13,13 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
-// TestPerRequest follows one gRPC connection in west. East runs a release without balancing per request at first, and west does in the end.
-// In between, east is upgraded twice, and replaces its servers each time.
+// TestPerRequest follows one gRPC connection in west. East runs the previous release at first, and west does in the end.
+// East replaces its servers before and after its upgrade.
 func TestPerRequest(t *testing.T) {
 	s := startShop(t)
 	s.west.kubectl(t, "apply --server-side -f "+filepath.Join(os.Getenv("ISTHMUS_DEPLOY_TOOLS"), "crds", "istio.yaml"))
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Format3).Binary()
+	previous.program = testcluster.Previous(t).Binary()
 	previousImage := s.load(t, "rig.local/isthmus:previous", previous.program)
 	previous.run(t, "connect --context west --context east --image "+previousImage)
 	s.east.scaleOrders(t, 4)
@@ -54,10 +54,6 @@ func TestPerRequest(t *testing.T) {
 
 	s.run(t, "drain west")
 	l.awaitOnly(t, "east/")
-	// This release routes requests, but does not tell its servers apart.
-	recent := *s.operator
-	recent.program = testcluster.Baseline(t, testcluster.Format4).Binary()
-	recent.run(t, "connect --context east --image "+s.load(t, "rig.local/isthmus:recent", recent.program))
 	s.east.rollOrders(t)
 	s.connect(t, "--context east", "{}")
 	s.east.kubectl(t, "-n shop annotate service orders isthmus.dev/balance=request")
@@ -76,11 +72,12 @@ func TestPerRequest(t *testing.T) {
 		s.west.scaleOrders(t, 2)
 		l.awaitOnly(t, "west/")
 	})
-	t.Run("Rollback", func(t *testing.T) { // with the annotations in place, against the advice of docs/upgrading.md
+	t.Run("Rollback", func(t *testing.T) {
 		previous.run(t, "connect --context west --downgrade --image "+previousImage)
-		s.west.awaitNone(t, "-n shop get endpointslices -l endpointslice.kubernetes.io/managed-by=import.isthmus.dev")
 		s.west.awaitCurl(t, "http://orders.shop", "Name: west")
 		s.west.awaitCurl(t, "http://orders.shop.global", "Name: west")
+		s.west.scaleOrders(t, 0)
+		s.west.awaitCurl(t, "http://orders.shop", "Name: east")
 	})
 }
 

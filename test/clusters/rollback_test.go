@@ -9,19 +9,13 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
-// TestUpgradeUnderLoad upgrades two clusters from baselines with a tunnel and rolls them back, one at a time, while Pods open 40
+// TestUpgradeUnderLoad upgrades two clusters from the previous release and rolls them back, one at a time, while Pods open 40
 // connections a second through the tunnel.
 func TestUpgradeUnderLoad(t *testing.T) {
-	for _, name := range []string{testcluster.Protocol1, testcluster.Format4, testcluster.Previous} {
-		t.Run(name, func(t *testing.T) { testUpgradeUnderLoad(t, testcluster.Baseline(t, name)) })
-	}
-}
-
-func testUpgradeUnderLoad(t *testing.T, release testcluster.Release) {
 	current := startTwo(t)
 	west, east := current.clusters[0], current.clusters[1]
 	previous := *current
-	previous.program = release.Binary()
+	previous.program = testcluster.Previous(t).Binary()
 	previousImage := current.load(t, "rig.local/isthmus:previous", previous.program)
 	previous.run(t, "connect --context west --context east --image "+previousImage)
 	east.kubectl(t, "-n demo annotate service web isthmus.dev/export=true")

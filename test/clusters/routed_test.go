@@ -25,20 +25,17 @@ const (
 	shortGrace = "tunnel: {graceSeconds: 10}"
 )
 
-// TestRoutedServices follows docs/failover.md and docs/stateful-services.md. East begins with a release that lacks them.
+// TestRoutedServices follows docs/failover.md and docs/stateful-services.md. East begins with the previous release.
 func TestRoutedServices(t *testing.T) {
 	s := startShop(t)
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Format4).Binary()
+	previous.program = testcluster.Previous(t).Binary()
 	previous.run(t, "connect --context west --context east --image "+s.load(t, "rig.local/isthmus:previous", previous.program))
-	out, err := s.command(t.Context(), strings.Fields(enableRouted)...).CombinedOutput()
-	require.Error(t, err)
-	require.Contains(t, string(out), "refused: the watcher is too old")
 	s.connect(t, "--context west", shortGrace+"\nsecurity: {restrictWatcherReports: true}")
 
 	t.Run("Enable", s.testEnable)
 	t.Run("BugReport", s.testBugReport)
-	t.Run("OlderRemoteCluster", s.testOlderRemoteCluster)
+	t.Run("PreviousRelease", s.testPreviousRelease)
 	t.Run("Rollouts", s.testRoutedRollouts)
 	t.Run("Edits", s.testHarmlessEdits)
 	t.Run("Tenant", s.testRoutedTenant)
@@ -140,7 +137,7 @@ func (s shop) requireAllPorts(t *testing.T, cluster string) {
 	require.Contains(t, s.west.kubectl(t, "-n shop exec deployment/orders -- /pod udp orders:53"), "Name: "+cluster)
 }
 
-func (s shop) testOlderRemoteCluster(t *testing.T) {
+func (s shop) testPreviousRelease(t *testing.T) {
 	s.east.kubectl(t, "-n shop annotate service orders isthmus.dev/import=true")
 	s.withoutErrors(t, func(l load) {
 		require.NotContains(t, s.run(t, "drain west"), "warning")
@@ -156,7 +153,6 @@ func (s shop) testOlderRemoteCluster(t *testing.T) {
 
 		s.west.kubectl(t, "-n shop annotate service orders isthmus.dev/priority=1")
 		l.awaitOnly(t, "east")
-		s.awaitStatus(t, "too old to follow the priority, failover delay or close-after of shop/orders: east")
 		s.west.kubectl(t, "-n shop annotate service orders isthmus.dev/priority-")
 		l.awaitOnly(t, "west")
 	})

@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -52,13 +51,10 @@ func TestStateAfterInterruption(t *testing.T) {
 	}
 }
 
-// TestRollback: each baseline continues with what this version has stored, as docs/upgrading.md says.
+// TestRollback: the previous release continues with what this version has stored, as docs/upgrading.md says.
 func TestRollback(t *testing.T) {
 	t.Parallel()
-	testcluster.EachRelease(t, testRollback)
-}
-
-func testRollback(t *testing.T, r testcluster.Release) {
+	released := testcluster.Previous(t).Binary()
 	server, dir := kubetest.Start(t), t.TempDir()
 	o := Options{
 		Kubeconfig: kubeconfig(t, server.Admin()), Contexts: []string{"west"}, PKI: pki.Dir(filepath.Join(dir, "pki")), Image: "example.com/isthmus:v2", Out: io.Discard,
@@ -69,66 +65,41 @@ func testRollback(t *testing.T, r testcluster.Release) {
 	west := f.clusters[0]
 	require.True(t, west.hasTunnel())
 	require.NoError(t, west.applyChart(t.Context(), "Namespace"))
-	back := func(more ...string) (string, error) {
-		args := append([]string{"connect", "--kubeconfig", o.Kubeconfig, "--context", "west", "--pki", string(o.PKI), "--image", "example.com/isthmus:v1", "--dry-run", filepath.Join(dir, "west")}, more...)
-		if r.HasTunnel() { // it compares versions, too
-			args = append(args, "--downgrade")
-		}
-		out, err := exec.Command(r.Binary(), args...).CombinedOutput()
-		return string(out), err
+	manifests := filepath.Join(dir, "west", "isthmus.yaml")
+	rollBack := func() {
+		t.Helper()
+		require.NoError(t, west.saveState(t.Context()))
+		out, err := exec.Command(released, "connect", "--kubeconfig", o.Kubeconfig, "--context", "west", "--pki", string(o.PKI),
+			"--image", "example.com/isthmus:v1", "--dry-run", dir, "--downgrade").CombinedOutput()
+		require.NoError(t, err, string(out))
 	}
+
 	west.set("nodePort", "expose") // as in clusters that had gateways before
 	require.Equal(t, map[string]any{
 		requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
 		restrictReports: true, restrictWatcher: true,
 	}, west.values[security])
 	west.chosen[partnersKey] = map[string]any{"partner": []any{"shop"}}
-	require.NoError(t, west.saveState(t.Context()))
-	out, err := back()
-	require.NoError(t, err, out)
-	text, err := os.ReadFile(filepath.Join(dir, "west", "west", "isthmus.yaml"))
+	rollBack()
+	text, err := os.ReadFile(manifests)
 	require.NoError(t, err)
 	old := watcherConfig(t, text)
-	if r.IsStrict() {
-		require.True(t, old.Security.IsolateNamespaces && old.Security.CloseDenied, "the strict settings stay")
-	} else {
-		require.Zero(t, old.Security, "old watchers refuse the field")
-	}
+	require.True(t, old.Security.IsolateNamespaces && old.Security.CloseDenied, "the strict settings stay")
 	require.Equal(t, []string{"shop"}, old.Import.Rules[0].Namespaces, "the partner stays restricted")
-	require.Equal(t, r.IsStrict(), strings.Contains(string(text), "isthmus-pod-identity"))
+	require.Contains(t, string(text), "isthmus-pod-identity")
 
 	west.set(false, podIdentity)
 	west.set(false, "importServices")
-	require.NoError(t, west.saveState(t.Context()))
-	out, err = back()
-	require.NoError(t, err, out)
-	if r.HasTunnel() { // the oldest release has no chosen.yaml
-		require.Equal(t, false, storedIn(t, filepath.Join(dir, "west", "west", "isthmus.yaml")).values[podIdentity], "the next upgrade must not grant it")
-		require.Equal(t, false, storedIn(t, filepath.Join(dir, "west", "west", "isthmus.yaml")).values["importServices"])
-	}
+	rollBack()
+	require.Equal(t, false, storedIn(t, manifests).values[podIdentity], "the next upgrade must not grant it")
+	require.Equal(t, false, storedIn(t, manifests).values["importServices"])
 
 	west.releaseSecurity(west.values) // as in clusters that have opted in
-	require.NoError(t, west.saveState(t.Context()))
-	var more []string
-	if !r.HasTunnel() { // later releases drop the values that they don't know
-		more = []string{"--values", filepath.Join(dir, "values.yaml")}
-		require.NoError(t, os.WriteFile(more[1], []byte("security: null\n"), 0o600))
-	}
-	out, err = back(more...)
-	require.NoError(t, err, out)
+	rollBack()
 	delete(west.values, security)
 
 	west.choose(tunnel, "expose")
-	require.NoError(t, west.saveState(t.Context()))
-	out, err = back()
-	if r.HasTunnel() {
-		require.NoError(t, err, out)
-		return
-	}
-	require.Error(t, err)
-	require.Contains(t, out, "/expose")
-	out, err = back("--expose", "nodePort")
-	require.NoError(t, err, out)
+	rollBack()
 }
 
 // storedIn returns the state among the manifests of a dry run.

@@ -47,7 +47,7 @@ func TestDrainFlagIsWatched(t *testing.T) {
 	})
 	west := cs.west.kube
 
-	t.Log("with the older Role")
+	t.Log("without list and watch")
 	require.NotZero(t, cs.requestsDuring(t, quietTime)["get configmaps"])
 	cs.drainAndRestore(t)
 	for _, w := range cs.west.watchers {

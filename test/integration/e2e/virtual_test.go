@@ -101,14 +101,12 @@ func testVirtualIPs(t *testing.T, cs *clusterset) {
 	}
 }
 
-// TestVirtualIPsOfTheLastRelease: virtual IPs work from and to clusters that run a baseline.
+// TestVirtualIPsOfTheLastRelease: virtual IPs work from and to clusters that run the previous release.
 func TestVirtualIPsOfTheLastRelease(t *testing.T) {
-	oldest, protocol1, previous := cluster.Baseline(t, cluster.Oldest), cluster.Baseline(t, cluster.Protocol1), cluster.Baseline(t, cluster.Previous)
+	released := cluster.Previous(t).Binary()
 	for name, binaries := range map[string]map[string]string{
-		"oldest imports":    {"west": oldest.Binary()},
-		"protocol1 imports": {"west": protocol1.Binary(), "east": cluster.Baseline(t, cluster.Format4).Binary()},
-		"previous imports":  {"west": previous.Binary()},
-		"both export":       {"central": oldest.Binary(), "east": protocol1.Binary()},
+		"imports": {"west": released},
+		"exports": {"central": released, "east": released},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -160,7 +160,7 @@ func TestSharedNetwork(t *testing.T) {
 	if noNamespace != "" {
 		need.Missing(t, noNamespace)
 	}
-	current, previous := cluster.Binary(t), cluster.Baseline(t, cluster.Previous).Binary()
+	current, previous := cluster.Binary(t), cluster.Previous(t).Binary()
 	authority, err := trust.NewAuthority("test")
 	require.NoError(t, err)
 

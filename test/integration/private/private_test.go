@@ -153,33 +153,9 @@ func TestStatusNamesTheCause(t *testing.T) {
 	hidden.prints("remote clusters can't connect to hidden, so its exports are unreachable: hub reports that no watcher answers at "+hidden.ip+":7000", "status")
 }
 
-// TestReleaseWithoutRelays keeps working beside private clusters, and is named as the one to upgrade.
-func TestReleaseWithoutRelays(t *testing.T) {
-	cs, binary := newClusterset(t), cluster.Binary(t)
-	released := cluster.Baseline(t, cluster.Protocol1).Binary()
-	hub, edge, old, lost := cs.add("hub"), cs.add("edge"), cs.add("old"), cs.add("lost")
-	hub.start(binary, hub.gossip()+"relay: true\n")
-	edge.start(binary, edge.gossip()+"via: ["+hub.relayEntry()+"]\n")
-	old.start(released, old.gossip(hub))
-	lost.start(binary, lost.gossip()+"via: ["+old.relayEntry()+"]\n")
-	allReach(hub, old)
-	edge.reaches("tcp", "old", old)
-	for _, s := range []*site{hub, edge} {
-		s.prints(`clusters need an upgrade to reach the private clusters \(edge\): old`, "status")
-	}
-	_, err := old.resolve("edge")
-	require.ErrorContains(t, err, "NOERROR with 0 records")
-	lost.prints("old cannot relay at .*upgrade it", "status")
-}
-
-// TestPreviousRelease runs recent baselines as the relay, as the private cluster, and as a cluster that they reach.
+// TestPreviousRelease runs it as the relay, as the private cluster, and as a cluster that they reach.
 func TestPreviousRelease(t *testing.T) {
-	for _, name := range []string{cluster.Format4, cluster.Previous} {
-		t.Run(name, func(t *testing.T) { testRelease(t, cluster.Baseline(t, name).Binary()) })
-	}
-}
-
-func testRelease(t *testing.T, released string) {
+	released := cluster.Previous(t).Binary()
 	for _, old := range []string{"hub", "edge", "cloud"} {
 		t.Run(old, func(t *testing.T) {
 			cs := newClusterset(t)

@@ -169,7 +169,7 @@ func TestStateLost(t *testing.T) {
 // TestRebuiltWithDeclaredUID: a rebuilt cluster replaces its predecessor without a command, whichever of the others is older.
 func TestRebuiltWithDeclaredUID(t *testing.T) {
 	t.Parallel()
-	current, previous := cluster.Binary(t), cluster.Baseline(t, cluster.Previous).Binary()
+	current, previous := cluster.Binary(t), cluster.Previous(t).Binary()
 	t.Run("current predecessor", func(t *testing.T) { testRebuiltWithDeclaredUID(t, current, previous) })
 	t.Run("older predecessor", func(t *testing.T) { testRebuiltWithDeclaredUID(t, previous, previous) })
 }

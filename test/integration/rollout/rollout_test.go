@@ -37,13 +37,7 @@ func TestUpgradeAndRollback(t *testing.T) {
 	if noNamespace != "" {
 		need.Missing(t, noNamespace)
 	}
-	for _, name := range []string{cluster.Protocol1, cluster.Format4, cluster.Previous} {
-		t.Run(name, func(t *testing.T) { testUpgradeAndRollback(t, cluster.Baseline(t, name).Binary()) })
-	}
-}
-
-func testUpgradeAndRollback(t *testing.T, released string) {
-	current := cluster.Binary(t)
+	current, released := cluster.Binary(t), cluster.Previous(t).Binary()
 	west, east := start(t, released)
 	west.reaches(east, "at the start")
 	east.reaches(west, "at the start")

@@ -15,8 +15,6 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/net/ipv4"
-
-	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // BenchmarkPublishedMemory measures the peak resident memory of a name server with 10,000 hosts in two clusters, which a million
@@ -38,7 +36,7 @@ func BenchmarkPublishedMemory(b *testing.B) {
 	b.ReportMetric(memoryMiB(b, s.PID(), "RssAnon"), "anonymous-MiB")
 
 	const idle = 20 * time.Second
-	b.ReportMetric(100*cpuDuring(b, idle, s.PID())[0].Seconds()/idle.Seconds(), "idle-%cpu")
+	b.ReportMetric(100*cpuDuring(b, idle, s.PID()).Seconds()/idle.Seconds(), "idle-%cpu")
 	b.ReportMetric(0, "ns/op")
 	require.LessOrEqual(b, peak, maxMiB, "peak resident memory in MiB")
 }
@@ -78,54 +76,14 @@ func queryFromAllNetworks(tb testing.TB, s *server, hosts int) (standby int) {
 	return standby
 }
 
-// BenchmarkWithoutPublish compares the idle watcher and agent of a cluster that publishes nothing with those of a release
-// that cannot publish.
-func BenchmarkWithoutPublish(b *testing.B) {
-	var processes []*cluster.Process
-	for _, binary := range []string{cluster.Baseline(b, cluster.Format4).Binary(), cluster.Binary(b)} {
-		s := cluster.New(b, "east")
-		c := s.Clusters[0]
-		writeManifests(b, c.Dir+"/manifests")
-		watcher := cluster.Program(b, c.Dir, "watcher", binary, "watch", "-c", c.ConfigFile())
-		watcher.Env = append(watcher.Env, cluster.DeployedWatcher(b).Env...)
-		agent := cluster.Program(b, c.Dir, "agent", binary, "dns", "--conf", c.Corefile())
-		agent.Env = append(agent.Env, cluster.DeployedAgent(b).Env...)
-		watcher.Start()
-		agent.Start()
-		c.Answers(qname(0), "A", "10.3.0.1")
-		processes = append(processes, watcher, agent)
-	}
-	var pids []int
-	for _, p := range processes {
-		pids = append(pids, p.PID())
-	}
-	time.Sleep(10 * time.Second) // for the first snapshots
-	var cpu []time.Duration
-	for b.Loop() {
-		cpu = cpuDuring(b, time.Minute, pids...)
-	}
-	for i, name := range []string{"baseline-watcher", "baseline-agent", "watcher", "agent"} {
-		b.ReportMetric(memoryMiB(b, pids[i], "RssAnon"), name+"-MiB")
-		b.ReportMetric(float64(cpu[i].Milliseconds()), name+"-ms-cpu/min")
-	}
-	b.ReportMetric(0, "ns/op")
-}
-
-// cpuDuring waits, and returns the processor time that each process has used meanwhile.
-func cpuDuring(tb testing.TB, length time.Duration, pids ...int) []time.Duration {
-	used := make([]time.Duration, len(pids))
-	for i, pid := range pids {
-		before, err := cpuTime(pid)
-		require.NoError(tb, err)
-		used[i] = -before
-	}
+// cpuDuring waits, and returns the processor time that a process has used meanwhile.
+func cpuDuring(tb testing.TB, length time.Duration, pid int) time.Duration {
+	before, err := cpuTime(pid)
+	require.NoError(tb, err)
 	time.Sleep(length)
-	for i, pid := range pids {
-		after, err := cpuTime(pid)
-		require.NoError(tb, err)
-		used[i] += after
-	}
-	return used
+	after, err := cpuTime(pid)
+	require.NoError(tb, err)
+	return after - before
 }
 
 // memoryMiB returns a field of proc(5)'s status.

@@ -3,7 +3,6 @@
 package published
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -15,51 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
-// TestOlderClusterRelaysHosts has a hub of an older release. The host records of west and east have no other path.
-func TestOlderClusterRelaysHosts(t *testing.T) {
-	t.Parallel()
-	for _, baseline := range []string{cluster.Format3, cluster.Format4} {
-		t.Run(baseline, func(t *testing.T) { relayHosts(t, cluster.Baseline(t, baseline)) })
-	}
-}
-
-func relayHosts(t *testing.T, older cluster.Release) {
-	t.Parallel()
-	const onlyInEast = "blog." + zone
-	in := newInternet(t)
-	west, east, hub := in.west, in.east, in.addSite("hub", "198.18.0", 3)
-	hub.binary = older.Binary()
-	hub.publishes = false
-	hub.settings = "relay: true"
-	west.seed, east.seed = "", hub.ip
-	west.settings = fmt.Sprintf("via: [hub=%s:7443]", hub.ip)
-	in.drop("forward", "iifname != hub oifname != hub th dport != {80, 443} th sport != {80, 443}") // only health checks pass
-	in.publish(shop)
-	east.publish(onlyInEast)
-
-	hub.startWatcher()
-	in.start(shop)
-	in.awaitAnswer(west.nameServerIP, onlyInEast, east.ingressIP)
-	for _, s := range []*site{west, east} {
-		s.reaches(hub)
-		hub.reaches(s)
-	}
-
-	// The hub must also load the state that it has saved with those records, and pass on later changes.
-	hub.watcher.Stop()
-	hub.watcher.Start()
-	for _, s := range []*site{west, east} {
-		s.reaches(hub)
-		hub.reaches(s)
-	}
-	west.publish("new." + zone)
-	in.awaitAnswer(east.nameServerIP, "new."+zone, west.ingressIP)
-	west.setReady(false)
-	in.awaitAnswer(east.nameServerIP, shop, east.ingressIP)
-	require.NotContains(t, hub.watcher.Log(), `"level":"ERROR"`)
-}
-
-// TestPreviousReleasePublishes has a cluster that does not know the reports in which the other one tells what it sees of its ingress.
+// TestPreviousReleasePublishes fails a host over between this version and the previous release, in both roles.
 func TestPreviousReleasePublishes(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
@@ -71,7 +26,7 @@ func TestPreviousReleasePublishes(t *testing.T) {
 			if role == "standby" {
 				older, current = current, older
 			}
-			older.binary = cluster.Baseline(t, cluster.Previous).Binary()
+			older.binary = cluster.Previous(t).Binary()
 			w.start()
 			older.awaitNoProblem()
 			before := older.versionOf(current)
@@ -120,24 +75,22 @@ func (s *site) awaitNoProblem() {
 	}, patience, time.Second, "status in %s", s.name)
 }
 
-// TestWithoutPublish compares a cluster that lists no zone with one whose release cannot publish.
+// TestWithoutPublish checks that a cluster which lists no zone opens no port for published hosts, and checks none of them.
 func TestWithoutPublish(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
 	in := newInternet(t)
-	current, older := in.west, in.east
-	older.binary = cluster.Baseline(t, cluster.Format4).Binary()
-	in.publish(manyHosts()...)
-	for _, s := range []*site{current, older} {
-		s.publishes = false
-		s.startWatcher()
-	}
-	current.reaches(older)
-	older.reaches(current)
-	time.Sleep(30 * time.Second)
+	in.west.publishes, in.east.publishes = false, false
+	in.west.startWatcher()
+	in.east.startWatcher()
+	in.west.reaches(in.east)
+	in.east.reaches(in.west)
+	before := in.west.listeners()
 
-	require.Equal(t, older.listeners(), current.listeners())
-	require.Zero(t, current.requests.Load(), "health checks of the ingress")
+	in.publish(manyHosts()...)
+	time.Sleep(30 * time.Second)
+	require.Equal(t, before, in.west.listeners())
+	require.Zero(t, in.west.requests.Load(), "health checks of the ingress")
 }
 
 // listeners returns the protocols and ports of the cluster's sockets.

@@ -33,7 +33,6 @@ type site struct {
 
 	// A test may change these before it starts the watcher.
 	binary, seed string
-	settings     string // further lines of watcher.yaml
 	publishes    bool
 	env          []string // further variables of the watcher and the name server
 
@@ -200,9 +199,9 @@ security: {requireTunnel: true}
 )
 
 func (s *site) startWatcher() {
-	settings := s.settings
+	settings := ""
 	if s.publishes {
-		settings += "\n" + fmt.Sprintf(publishYAML, s.in.ttl, s.in.records)
+		settings = fmt.Sprintf(publishYAML, s.in.ttl, s.in.records)
 	}
 	config := s.write("watcher.yaml", watcherYAML, s.name, s.ip, s.seed, settings)
 	s.watcher = s.program("watcher-"+s.name, s.binary, "run", "-c", config, "--conf", s.write("Corefile", agentCorefile, s.dir, s.ip))
@@ -233,7 +232,7 @@ func (s *site) die() {
 // loseBalancer drops the outside traffic to the ingress. The cluster's own checks still pass, as they do through kube-proxy.
 func (s *site) loseBalancer() { s.drop("input", "iifname eth0 tcp dport {80, 443}") }
 
-// status is the part of `isthmus status` that the tests read. All releases have it.
+// status is the part of `isthmus status` that the tests read.
 type status struct {
 	Problems, Notes []struct{ Code, Text string }
 	Clusters        []struct {

@@ -18,15 +18,11 @@ import (
 // today is the path that [cluster.Program] takes for the program of this source tree.
 const today = ""
 
-// TestClusterset: three clusters are upgraded from a baseline one after another, one goes back, and two
+// TestClusterset: three clusters are upgraded from the previous release one after another, one goes back, and two
 // are retired by programs of the other version. Clients ask all the time, and each answer is right.
 func TestClusterset(t *testing.T) {
 	t.Parallel()
-	cluster.EachRelease(t, testClusterset)
-}
-
-func testClusterset(t *testing.T, r cluster.Release) {
-	released := r.Binary()
+	released := cluster.Previous(t).Binary()
 	s := cluster.New(t, "west", "east", "south")
 	var all clusterset
 	for _, c := range s.Clusters {

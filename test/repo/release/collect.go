@@ -1,19 +1,19 @@
-// Package release checks compatibility with the baselines, which are selected earlier releases. What their users have written or
-// stored keeps working, and their binaries work with this one.
+// Package release checks compatibility with the previous release: what its users have written keeps working, and its binary works
+// with this one through an upgrade and a rollback.
 //
-// Each baseline has a file, such as previous.txt, that names its commit and lists its public names. [Collect] makes such a list from
-// a source tree and its binary. added.txt lists the names that no baseline has. `make generate` extends it, and `make baseline` moves
-// the newest baseline.
+// previous.txt names the release's commit and lists its public names. [Collect] makes such a list from a source tree and its binary.
+// `make baseline` moves it to a new release.
 package release
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"go/ast"
+	"go/importer"
 	"go/parser"
 	"go/token"
 	"go/types"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -98,24 +98,19 @@ func (l list) commands(program, command string) error {
 	return nil
 }
 
-// types reads the compiled packages: exported Go names, and the structs behind YAML and JSON.
+// types reads the compiled packages: the structs behind YAML and JSON, and the constants in reports.
 func (l list) types(tree string) error {
-	patterns := []string{"./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/..."}
-	if _, err := os.Stat(filepath.Join(tree, "internal")); err == nil {
-		patterns = append(patterns, "./internal/...")
-	}
-	packages, err := loadPackages(tree, patterns...)
+	packages, err := loadPackages(tree, "./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./internal/...", "./plugin/...")
 	if err != nil {
 		return err
 	}
-	l.goAPI(packages)
 	for _, p := range packages {
 		l.values(p)
 	}
-	// Each struct is in the first of its packages that exists in the tree.
-	const config, api = "internal/config cmd/isthmus/internal/config", "internal/status/api cmd/isthmus/internal/api"
+
+	const api = "internal/status/api"
 	for _, root := range []struct{ kind, tag, in, name string }{
-		{"watcher.yaml", "yaml", config, "Config"},
+		{"watcher.yaml", "yaml", "internal/config", "Config"},
 		{"/api/v1/status", "json", api, "Status"},
 		{"/api/v1/services", "json", api, "Services"},
 		{"/api/v1/gateways", "json", api, "Checks"},
@@ -124,18 +119,39 @@ func (l list) types(tree string) error {
 		{"/api/v1/topology", "json", api, "Topology"},
 		{"/api/v1/hosts", "json", api, "Hosts"},
 		{"/api/v1/failover", "json", "internal/status/survival", "Page"},
-		{"invitation", "json", "internal/cli/install internal/install cmd/isthmus/internal/connect", "Invitation"},
+		{"invitation", "json", "internal/cli/install", "Invitation"},
 	} {
-		places := strings.Fields(root.in)
-		i := slices.IndexFunc(places, func(in string) bool { return packages[in] != nil })
-		if i < 0 {
-			continue // older releases lack some. If it has moved instead, TestReleasedNames misses its fields
+		p := packages[root.in]
+		if p == nil || p.Scope().Lookup(root.name) == nil {
+			return fmt.Errorf("%s.%s has moved: name the new type of %s in test/repo/release/collect.go", root.in, root.name, root.kind)
 		}
-		if object := packages[places[i]].Scope().Lookup(root.name); object != nil {
-			l.fields(root.kind, root.tag, "", object.Type())
-		}
+		l.fields(root.kind, root.tag, "", p.Scope().Lookup(root.name).Type())
 	}
 	return nil
+}
+
+// loadPackages compiles packages of a source tree, and returns them by their path in the module.
+func loadPackages(tree string, patterns ...string) (map[string]*types.Package, error) {
+	command := exec.Command("go", append([]string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}"}, patterns...)...)
+	command.Dir, command.Stderr = tree, os.Stderr
+	out, err := command.Output()
+	if err != nil {
+		return nil, fmt.Errorf("go list: %w", err)
+	}
+	files := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		if name, file, _ := strings.Cut(strings.TrimSpace(line), " "); file != "" { // some have only tests
+			files[name] = file
+		}
+	}
+	load := importer.ForCompiler(token.NewFileSet(), "gc", func(name string) (io.ReadCloser, error) { return os.Open(files[name]) })
+	packages := map[string]*types.Package{}
+	for name := range files {
+		if packages[strings.TrimPrefix(name, module)], err = load.Import(name); err != nil {
+			return nil, err
+		}
+	}
+	return packages, nil
 }
 
 // fields adds the tagged fields of a struct and those below them, as in import.rules[].bytes.
@@ -183,9 +199,6 @@ var (
 func (l list) sources(tree string) error {
 	for _, top := range []string{"cmd", "discovery", "gossip", "internal", "plugin"} {
 		err := filepath.WalkDir(filepath.Join(tree, top), func(path string, _ fs.DirEntry, err error) error {
-			if top == "internal" && errors.Is(err, fs.ErrNotExist) {
-				return nil
-			}
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(path, ".pb.go") {
 				return err
 			}

@@ -1,102 +1,80 @@
 package release
 
 import (
-	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
-var write = flag.Bool("write", false, "update the lists of names")
+const (
+	root     = "../../.."
+	listFile = "previous.txt"
+	// undocumented ends the line of a name that the release's manual does not show. Such a name may go without an upgrade step.
+	undocumented = "  # undocumented"
+)
 
-// nameList is the content of a file such as previous.txt.
-type nameList struct {
-	file    string
-	header  string            // the first line. That of a baseline names its commit, for the Makefile
-	names   []string          // the other lines, without reasons
-	reasons map[string]string // why a name may be gone
-}
-
-func readList(t *testing.T, file string) nameList {
-	text, err := os.ReadFile(file)
+// readList returns the release's commit, and the other lines of its list.
+func readList(t *testing.T) (commit string, lines []string) {
+	text, err := os.ReadFile(listFile)
 	require.NoError(t, err)
-	header, rest, _ := strings.Cut(string(text), "\n")
-
-	l := nameList{file: file, header: header, reasons: map[string]string{}}
-	for line := range strings.Lines(rest) {
-		name, reason, _ := strings.Cut(strings.TrimSpace(line), "  # ")
-		l.names = append(l.names, name)
-		l.reasons[name] = reason
-	}
-	return l
+	lines = strings.Split(strings.TrimSpace(string(text)), "\n")
+	return strings.TrimPrefix(lines[0], "commit "), lines[1:]
 }
 
-func (l nameList) write(t *testing.T) {
-	lines := []string{l.header}
-	for _, name := range l.names {
-		if reason := l.reasons[name]; reason != "" {
-			name += "  # " + reason
+// spelling returns a listed name as a user writes it, without its kind.
+func spelling(name string) string {
+	_, text, _ := strings.Cut(name, " ")
+	return strings.TrimPrefix(strings.TrimPrefix(text, "GET "), "POST ")
+}
+
+// upgradeSteps returns the changelog's section for upgrades from a commit.
+func upgradeSteps(changelog, commit string) string {
+	_, rest, _ := strings.Cut(changelog, "# Upgrade from "+commit[:8]+"\n")
+	return regexp.MustCompile(`(?m)^#{1,3} `).Split(rest, 2)[0]
+}
+
+// unannounced returns the names that are gone without an upgrade step. A step quotes the name, or one above it that is gone too.
+func unannounced(gone []string, steps string) []string {
+	rest := slices.Clone(gone)
+	for _, announced := range gone {
+		if strings.Contains(steps, "`"+spelling(announced)+"`") {
+			covered := regexp.MustCompile("^" + regexp.QuoteMeta(announced) + `($|[.[{ ])`)
+			rest = slices.DeleteFunc(rest, covered.MatchString)
 		}
-		lines = append(lines, name)
 	}
-	require.NoError(t, os.WriteFile(l.file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
+	return rest
 }
 
-// unlisted returns the names that none of the lists has, sorted and without repeats.
-func unlisted(names []string, lists ...nameList) []string {
-	rest := sets.New(names...)
-	for _, l := range lists {
-		rest.Delete(l.names...)
-	}
-	return sets.List(rest)
-}
-
-// TestReleasedNames compares the public names of this source tree with the lists.
+// TestReleasedNames checks that this source tree has each name of the release, or else an upgrade step for it.
 func TestReleasedNames(t *testing.T) {
 	t.Parallel()
 	binary := cluster.Binary(t)
-	current, err := Collect(filepath.Join("..", "..", ".."), binary)
+	current, err := Collect(root, binary)
 	require.NoError(t, err)
 
-	var lists []nameList
-	for _, release := range cluster.Baselines {
-		l := readList(t, release+".txt")
-		require.NotEmpty(t, l.names, "%s is empty: run make released", l.file)
-		lists = append(lists, l)
-	}
-	added := readList(t, "added.txt")
-	if *write { // a name that is gone stays listed, because every commit of main is a release
-		added.names = unlisted(slices.Concat(added.names, current), lists...)
-		added.write(t)
-	}
-	lists = append(lists, added)
-
 	t.Run("none is gone", func(t *testing.T) {
-		for _, l := range lists {
-			for _, name := range unlisted(l.names, nameList{names: current}) {
-				command, isCommand := strings.CutPrefix(name, "command isthmus ")
-				if l.reasons[name] != "" || isCommand && accepts(binary, command) {
-					continue
-				}
-				t.Errorf("%q was released, and is gone or has changed: keep it as an alias, "+
-					"or append two spaces, # and the reason to its line in test/repo/release/%s", name, l.file)
-			}
-		}
-	})
+		commit, released := readList(t)
+		require.NotEmpty(t, released, "%s is empty: run make previous-names", listFile)
+		changelog, err := os.ReadFile(filepath.Join(root, "CHANGELOG.md"))
+		require.NoError(t, err)
 
-	t.Run("each is listed", func(t *testing.T) {
-		for _, name := range unlisted(current, lists...) {
-			t.Errorf("%q is a new public name, and will be permanent: if you need it, run make generate", name)
+		gone := slices.DeleteFunc(released, func(name string) bool {
+			return slices.Contains(current, name) || strings.HasSuffix(name, undocumented) || isHiddenCommand(binary, name)
+		})
+		for _, name := range unannounced(gone, upgradeSteps(string(changelog), commit)) {
+			t.Errorf("%q was released, and is gone: keep it, or give `%s` a step under \"Upgrade from %.8s\" in CHANGELOG.md. "+
+				"If the release's manual does not show it, append %q to its line in test/repo/release/%s",
+				name, spelling(name), commit, undocumented, listFile)
 		}
 	})
 
@@ -111,8 +89,33 @@ func TestReleasedNames(t *testing.T) {
 	})
 }
 
-// accepts reports whether the binary knows a command or flag that its help omits, as cobra does with deprecated ones.
-func accepts(binary, command string) bool {
+// isHiddenCommand reports whether a name is a command or flag that the binary knows but omits from its help, as cobra does with
+// deprecated ones.
+func isHiddenCommand(binary, name string) bool {
+	command, isCommand := strings.CutPrefix(name, "command isthmus ")
+	if !isCommand {
+		return false
+	}
 	out, _ := exec.Command(binary, append(strings.Fields(command), "--help")...).CombinedOutput()
 	return !strings.Contains(string(out), "unknown ")
+}
+
+func TestUnannounced(t *testing.T) {
+	const changelog = "## Unreleased\n\nIt has `Before`.\n\n### Upgrade from 01234567\n\n" +
+		"* Remove `agent.old` and `Listed`, and then run `isthmus status`.\n\n### DNS\n\nIt has `After`.\n"
+	for name, wantStep := range map[string]bool{
+		"code Listed":                   true,
+		"chart agent.old":               true,
+		"chart agent.old.size":          true,
+		"chart agent.older":             false,
+		"code List":                     false,
+		"code Before":                   false,
+		"code After":                    false,
+		"command isthmus status --addr": false,
+	} {
+		gone := []string{"chart agent.old", name}
+		got := unannounced(gone, upgradeSteps(changelog, "0123456789"))
+		require.Equal(t, wantStep, !slices.Contains(got, name), name)
+		require.Equal(t, gone, unannounced(gone, upgradeSteps(changelog, "fedcba9876")), "the steps are for another release")
+	}
 }

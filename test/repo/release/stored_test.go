@@ -17,12 +17,8 @@ import (
 // TestStoredByConnect checks that each version opens the CA directory and the invitations that the other one has written.
 func TestStoredByConnect(t *testing.T) {
 	t.Parallel()
-	type pair struct{ writer, reader string }
-	current, pairs := cluster.Binary(t), map[string]pair{}
-	for _, name := range cluster.Baselines {
-		released := cluster.Baseline(t, name).Binary()
-		pairs["from "+name], pairs["to "+name] = pair{released, current}, pair{current, released}
-	}
+	current, released := cluster.Binary(t), cluster.Previous(t).Binary()
+	pairs := map[string]struct{ writer, reader string }{"upgrade": {released, current}, "rollback": {current, released}}
 	server := kubetest.Start(t)
 	server.ApplyYAML(`{apiVersion: v1, kind: ServiceAccount, metadata: {name: admin}}
 ---
@@ -63,9 +59,9 @@ subjects: [{kind: ServiceAccount, name: admin, namespace: default}]`)
 	}
 }
 
-func read(t *testing.T, dir, file string) string {
+func read(t *testing.T, path ...string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(dir, file))
+	text, err := os.ReadFile(filepath.Join(path...))
 	require.NoError(t, err)
 	return string(text)
 }
