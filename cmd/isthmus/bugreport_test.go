@@ -139,7 +139,7 @@ func (s *apiServer) list(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(page)
 }
 
-// forwardToPod is a kubelet whose Pods respond with the port and the path of each request. They are too old for /api/v1/hosts.
+// forwardToPod is a kubelet whose Pods respond with the port and the path of each request. They fail for /api/v1/hosts.
 func forwardToPod(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost { // WebSocket
 		http.Error(w, "want SPDY", http.StatusBadRequest)

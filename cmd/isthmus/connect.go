@@ -232,8 +232,8 @@ func validNamespaces(names []string) error {
 	return nil
 }
 
-// newHello returns the server and client of the connectivity test. Older and newer versions of connect run it in
-// Pods, so its flags and output must stay compatible.
+// newHello returns the server and client of the connectivity test. The connect of c04442a2 and newer ones run it
+// in Pods, so its flags and output must stay compatible.
 func newHello() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{

@@ -155,9 +155,9 @@ func dialAddress(listen string) string {
 // drain applies the change and waits until the cluster's watcher has published the new state.
 func drain(ctx context.Context, out io.Writer, client *api.Client, cluster string, to kube.DrainState, method drainMethod) error {
 	statusCommand := formatCommand("status", method.flags...)
-	var s api.Status
-	fetchCluster := func() (_ *api.Cluster, err error) {
-		if s, err = client.Status(ctx); err != nil {
+	fetchCluster := func() (*api.Cluster, error) {
+		s, err := client.Status(ctx)
+		if err != nil {
 			return nil, err
 		}
 		i := slices.IndexFunc(s.Clusters, func(c api.Cluster) bool { return c.Name == cluster })
@@ -166,10 +166,6 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 			return nil, usage(fmt.Errorf("this watcher belongs to %s: give the context of %s with --context, or its watcher.yaml with -c", s.Cluster, cluster))
 		case i < 0:
 			return nil, fmt.Errorf("%s has published nothing yet: check `%s`", cluster, statusCommand)
-		case !slices.Contains(s.Clusters[i].Features, discovery.Drainable):
-			return nil, fmt.Errorf("the watchers of %s are too old to support drain: upgrade them", cluster)
-		case !to.CloseAt.IsZero() && !slices.Contains(s.Clusters[i].Features, discovery.Closable):
-			return nil, fmt.Errorf("the watchers of %s are too old to support --close-after: upgrade them, or omit it", cluster)
 		}
 		return &s.Clusters[i], nil
 	}
@@ -203,19 +199,7 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	_, err = fmt.Fprintf(out, "%[1]s is drained: new connections are routed to other clusters%[2]s. To undo this, run `%[3]s`\n"+
 		"Clients in %[1]s that resolve a name only once, such as nginx, move only %[4]s\n", cluster, except, method.undo, condition)
 	if !to.CloseAt.IsZero() {
-		describeClosing(out, s.Clusters, to.CloseAt)
+		_, _ = fmt.Fprintf(out, "Open tunnel connections that another cluster can serve are reset at %s.\n", to.CloseAt.Format(timeFormat))
 	}
 	return err
-}
-
-// describeClosing says when open connections are closed, and in which clusters they are not.
-func describeClosing(out io.Writer, all []api.Cluster, at time.Time) {
-	_, _ = fmt.Fprintf(out, "Open tunnel connections that another cluster can serve are reset at %s.\n", at.Format(timeFormat))
-	var old []string
-	for _, c := range all {
-		if !slices.Contains(c.Features, discovery.Closable) {
-			old = append(old, c.Name)
-		}
-	}
-	listNames(out, "too old to close their clients' connections", old)
 }

@@ -115,7 +115,7 @@ func explainService(cmd *cobra.Command, w *watcherTarget, client *api.Client, q 
 		explainRequest(out, e.Request, q)
 		explainObjects(out, e)
 		if !e.Viewer.Elsewhere {
-			calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
+			calls, _ := client.Calls(cmd.Context()) // the explanation is of use without them
 			tunnelFailures(out, calls, e.Service, w.flags()...)
 			explainEjectedShares(out, calls, e)
 		}
@@ -135,7 +135,7 @@ type explanation struct {
 	Failover []survival.Name `json:"failover,omitempty"`
 }
 
-// fetchForecast returns which faults the names of a service survive. It is empty for simulations, and with older watchers.
+// fetchForecast returns which faults the names of a service survive. It is empty for simulations.
 func fetchForecast(ctx context.Context, client *api.Client, q answer.Question, e *answer.Explanation) (names []survival.Name) {
 	if e.Viewer.Elsewhere || len(q.Without) > 0 {
 		return nil
@@ -342,7 +342,7 @@ func explainAccess(w io.Writer, all []answer.Access) {
 	}
 }
 
-// explainEncryption says which paths to remote clusters are encrypted. It uses the path, which older watchers report too.
+// explainEncryption says which paths to remote clusters are encrypted.
 func explainEncryption(w io.Writer, candidates []answer.Explained) {
 	var encrypted, plaintext []string
 	for i := range candidates {

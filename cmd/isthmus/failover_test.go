@@ -170,27 +170,11 @@ func TestFailoverCheckOutcomes(t *testing.T) {
 	}
 }
 
-// TestOlderWatcher: the check says what to do, and a drain still warns.
-func TestOlderWatcher(t *testing.T) {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /api/v1/services", func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(api.Services{Services: []api.Service{{Namespace: "b", Name: "a", Clusters: []api.Exported{{Cluster: "west", Ready: 1}}}}})
-	})
-	mux.HandleFunc("GET /api/v1/explain", func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(answer.Explanation{Candidates: []answer.Explained{{Cluster: "west", State: "out"}}})
-	})
-	server := httptest.NewServer(mux)
-	defer server.Close()
-	code, _, stderr := run(t, t.TempDir(), "failover", "check", "--addr", server.URL)
-	require.Equal(t, exitFailure, code)
-	require.Equal(t, "isthmus: this watcher is too old for failover checks: upgrade it\n", stderr)
-
+// TestDescribeKeptWithoutWatcher: a drain that cannot list what stays says so.
+func TestDescribeKeptWithoutWatcher(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
 	client, err := api.NewClient(server.URL)
 	require.NoError(t, err)
-	kept, err := findKept(t.Context(), client, "west")
-	require.NoError(t, err)
-	require.Equal(t, keptNames{survival.KeptByNoAlternative: {"b/a"}}, kept)
-
 	server.Close()
 	var out strings.Builder
 	require.Equal(t, " where possible", describeKept(t.Context(), &out, client, "west", []string{"--context", "west"}))

@@ -15,7 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
-// This file has the sentence that explain opens with. It uses only fields that older watchers report too.
+// This file has the sentence that explain opens with.
 
 // destination is a cluster that gets traffic, or cannot take any. Standbys are no destinations.
 type destination struct {

@@ -28,7 +28,7 @@ import (
 func hostOrService(ctx context.Context, client *api.Client, name string, forHost func(*api.Host) error, forService func() error) error {
 	var page api.Hosts
 	if strings.Contains(name, ".") {
-		page, _ = client.Host(ctx, name) // older watchers have no hosts, and forService reports any other error
+		page, _ = client.Host(ctx, name) // forService reports an error
 	}
 	if len(page.Hosts) > 0 {
 		return forHost(&page.Hosts[0])
@@ -55,7 +55,7 @@ func refuseServiceFlags(cmd *cobra.Command, flags ...string) error {
 
 // noteUncheckedHosts keeps a check of all services from being taken for one of the hosts too.
 func noteUncheckedHosts(ctx context.Context, watcher *watcherTarget, client *api.Client, namespace string, w io.Writer) {
-	hosts, _ := client.Hosts(ctx, namespace) // older watchers have none
+	hosts, _ := client.Hosts(ctx, namespace) // the check itself has succeeded, and this is only a note
 	var names []string
 	for i := range hosts {
 		names = append(names, hosts[i].Name)
@@ -113,7 +113,7 @@ var sightWords = map[string]string{
 	"erring": "replies 5xx or hangs", "failing": "fails its check", "unreached": "not reached", "neverReached": "never reached",
 }
 
-// sightTable prints who has seen what. Older watchers do not tell.
+// sightTable prints who has seen what.
 func sightTable(w io.Writer, clusters []api.HostCluster) {
 	if !slices.ContainsFunc(clusters, func(c api.HostCluster) bool { return len(c.Seen) > 0 }) {
 		return

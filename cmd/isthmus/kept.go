@@ -2,14 +2,11 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
@@ -43,38 +40,7 @@ func findKept(ctx context.Context, client *api.Client, cluster string) (keptName
 			}
 		}
 	})
-	if errors.Is(err, api.ErrTooOld) {
-		return findKeptByExplaining(ctx, client, cluster)
-	}
 	return kept, err
-}
-
-// findKeptByExplaining is findKept for older watchers, which explain one name at a time, and know nothing of rules.
-func findKeptByExplaining(ctx context.Context, client *api.Client, cluster string) (keptNames, error) {
-	services, err := client.Services(ctx, "")
-	if err != nil {
-		return nil, err
-	}
-	kept := keptNames{}
-	for _, s := range services {
-		if !slices.ContainsFunc(s.Clusters, func(e api.Exported) bool { return e.Cluster == cluster && e.Ready > 0 }) {
-			continue
-		}
-		e, err := client.Explain(ctx, answer.Question{Name: s.Name + "." + s.Namespace, Without: []string{cluster}})
-		if err != nil {
-			return nil, err
-		}
-		lastResorts := []string{locality.ReasonSpare.Label(), locality.ReasonPanic.Label(), locality.ReasonLastResort.Label()}
-		if best := e.Candidates[0]; best.State != "in" || slices.Contains(lastResorts, best.Reason) {
-			kept[survival.KeptByNoAlternative] = append(kept[survival.KeptByNoAlternative], s.Namespace+"/"+s.Name)
-		}
-		for _, im := range e.Imports {
-			if namespace, name := discovery.Key(im.Name).Split(); im.TunnelShare < 1 && im.State != answer.ImportUnavailable {
-				kept[survival.KeptByOwnPods] = append(kept[survival.KeptByOwnPods], namespace+"/"+name)
-			}
-		}
-	}
-	return kept, nil
 }
 
 // keeperHeadings are in the order of printing. Each has the cluster as its operand.

@@ -78,7 +78,7 @@ if you may list the Deployments, DaemonSets, Pods and Events in its namespace.`,
 func fetchStatus(ctx context.Context, w *watcherTarget) (s api.Status, calls api.Calls, err error) {
 	err = w.withClient(ctx, func(client *api.Client) (err error) {
 		if s, err = client.Status(ctx); err == nil {
-			calls, _ = client.Calls(ctx) // older watchers have no tunnel
+			calls, _ = client.Calls(ctx) // the status is of use without them
 		}
 		return err
 	})

@@ -109,7 +109,7 @@ func TestStatusShowsDNS(t *testing.T) {
 		return out.String()
 	}
 	require.Contains(t, table(&api.DNS{Agents: 3, Served: 12, Unserved: 1}), "\nDNS agents: 3, names served: 12, not served: 1\n")
-	require.NotContains(t, table(nil), "DNS agents", "an older watcher does not count them")
+	require.NotContains(t, table(nil), "DNS agents", "nothing has counted them")
 }
 
 func TestFindingsAboutWorkloadsJoinTheStatus(t *testing.T) {
@@ -125,11 +125,11 @@ func TestFindingsAboutWorkloadsJoinTheStatus(t *testing.T) {
 	require.Equal(t, api.Problem{Code: finding.PodsRefused, Cluster: "west", Text: "no agents", Remedy: "admit them"}, s.Problems[0])
 }
 
-// TestVersionsAreShownWhereTheyDiffer: the first release does not tell its own.
+// TestVersionsAreShownWhereTheyDiffer also covers a head without a version.
 func TestVersionsAreShownWhereTheyDiffer(t *testing.T) {
 	for name, tt := range map[string]struct{ east, west, status, list string }{
 		"equal":     {"v2", "v2", "", ""},
-		"different": {"v2", "", `(?m)WATCHERS +VERSION$(.|\n)*^east .* v2$\n^west .* older$`, `(?m)^versions: east v2, west older$`},
+		"different": {"v2", "", `(?m)WATCHERS +VERSION$(.|\n)*^east .* v2$\n^west .* unknown$`, `(?m)^versions: east v2, west unknown$`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			clusters := []api.Cluster{{Name: "east", Version: tt.east}, {Name: "west", Version: tt.west}}

@@ -65,8 +65,8 @@ func versionsDiffer(clusters []api.Cluster) bool {
 	return slices.ContainsFunc(clusters, func(c api.Cluster) bool { return c.Version != clusters[0].Version })
 }
 
-// versionOf returns a cluster's version. The first release does not publish one.
-func versionOf(c api.Cluster) string { return cmp.Or(c.Version, "older") }
+// versionOf returns a cluster's version. Stored data: a head that 335541a has signed has none.
+func versionOf(c api.Cluster) string { return cmp.Or(c.Version, "unknown") }
 
 // moduleVersion is the version that the binary was built from.
 func moduleVersion() string {

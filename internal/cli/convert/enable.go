@@ -238,7 +238,7 @@ func (c *conversion) awaitWatcher(ctx context.Context, what string, isMet func(e
 	selector := fields.Set{"involvedObject.uid": string(c.svc.UID), "reason": "ImportProblem"}.String()
 	events, listErr := c.cluster.Client.CoreV1().Events(c.svc.Namespace).List(ctx, metav1.ListOptions{FieldSelector: selector})
 	if listErr != nil || len(events.Items) == 0 {
-		return fmt.Errorf("%w: check `isthmus status`, upgrade Isthmus if it is older than this command, and run the command again", err)
+		return fmt.Errorf("%w: check `isthmus status`, and run the command again", err)
 	}
 	last := slices.MaxFunc(events.Items, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
 	return fmt.Errorf("%w: %q. Then run the command again", err, last.Message)

@@ -26,9 +26,6 @@ const exportTimeout = 10 * time.Second
 func (c *conversion) testTunnel(ctx context.Context, policy string) (all []finding.Finding) {
 	c.progress("testing whether the tunnel reaches its Pods")
 	page, err := c.awaitProbes(ctx)
-	if errors.Is(err, api.ErrTooOld) {
-		return []finding.Finding{{Code: "OlderVersion", Text: "the watcher is too old for routed Services", Remedy: "upgrade Isthmus in this cluster"}}
-	}
 	untested := func(why string) []finding.Finding {
 		f := finding.Finding{Severity: finding.Note, Text: "the tunnel's connection to its Pods was not tested: " + why}
 		if policy != "" {
@@ -81,10 +78,6 @@ func (c *conversion) awaitProbes(ctx context.Context) (page survival.Page, _ err
 		for began := time.Now(); ; {
 			err = client.Failover(ctx, query, func(p survival.Page) { page = p })
 			switch {
-			case errors.Is(err, api.ErrTooOld):
-				return err
-			case err == nil && !page.Routed:
-				return api.ErrTooOld
 			case err == nil && (len(page.Names) == 0 || len(localRows(page)) == 0):
 				err = errors.New("it is not exported: read its Events")
 			case err == nil && !slices.ContainsFunc(localRows(page), isPending):

@@ -54,7 +54,7 @@ func (c *cluster) ingress() string { return fmt.Sprintf("127.%d.0.80", c.net) }
 func (c *cluster) refusedPod() string { return fmt.Sprintf("127.%d.2.61", c.net) }
 
 // addresses returns the addresses of its HTTP servers: the gateway, the ingress, and the Services and Pods of
-// the manifests. 30880 is a node port in the directories of older releases.
+// the manifests. Stored data: 30880 is a node port in the directories that earlier builds have written.
 func (c *cluster) addresses() []string {
 	all := []string{c.gateway() + ":8080", c.ingress() + ":8080"}
 	for host := 1; host <= 4; host++ {

@@ -193,7 +193,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster, addrFlag string)
 		}
 	}
 	published := ""
-	if err == nil && conf.Publish.IsOn() { // the directories of older releases have no zone
+	if err == nil && conf.Publish.IsOn() { // Stored data: the directories of earlier builds have no zone.
 		published = waitForHost(waiting, clusters, addrFlag)
 	}
 	switch {

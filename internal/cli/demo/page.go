@@ -20,7 +20,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/status"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // panel is the module that the web UI loads for the switches.
@@ -123,7 +122,6 @@ func (p *page) handler() http.Handler {
 	})
 	mux.HandleFunc("GET /switch", p.listSwitches)
 	mux.HandleFunc("POST /switch", p.setSwitch)
-	p.addReleasedRoutes(mux)
 
 	return httpserver.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))
 }
@@ -168,13 +166,15 @@ func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	c := p.requestedCluster(r)
-	if name := r.FormValue("cluster"); name != "" && name != c.name {
+	name := cmp.Or(r.FormValue("cluster"), p.clusters[0].name)
+	i := slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == name })
+	if i < 0 {
 		http.Error(w, fmt.Sprintf("unknown cluster %.64q: use a name that GET /switch lists", name), http.StatusBadRequest)
 		return
 	}
 
-	switch s, off := &c.switches, r.FormValue("on") == "false"; r.FormValue("what") {
+	s, off := &p.clusters[i].switches, r.FormValue("on") == "false"
+	switch r.FormValue("what") {
 	case "cluster":
 		s.all.Store(off)
 	case "503":
@@ -189,30 +189,4 @@ func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	p.listSwitches(w, r)
-}
-
-// requestedCluster returns the cluster that a request names. It is west if the request names none.
-func (p *page) requestedCluster(r *http.Request) *cluster {
-	return p.clusters[max(slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == r.FormValue("cluster") }), 0)]
-}
-
-// addReleasedRoutes adds the routes that the page does not use, but scripts for earlier releases may.
-func (p *page) addReleasedRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET /ui", func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintf(w, "http://127.0.0.1:%d/ui/", p.requestedCluster(r).http)
-	})
-	mux.HandleFunc("GET /call", func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, cmp.Or(client{cluster: p.requestedCluster(r), service: r.FormValue("name")}.request(r.Context()), "failed"))
-	})
-	mux.HandleFunc("GET /encrypted", func(w http.ResponseWriter, r *http.Request) {
-		from, served := p.requestedCluster(r), map[string]uint64{}
-		watcher, _ := api.NewClient(fmt.Sprintf("127.0.0.1:%d", from.http)) // the address is valid
-		all, _ := watcher.Calls(r.Context())                                // there are none while the cluster is off
-		for _, c := range all.Calls {
-			if c.From == from.name {
-				served[c.To] += max(c.Calls-c.Failed, c.Requests.Total-c.Requests.ClientErrors)
-			}
-		}
-		_ = json.NewEncoder(w).Encode(served)
-	})
 }

@@ -44,7 +44,6 @@ type cluster struct {
 	// Desired state:
 	stored
 	sourceCIDRs []string       // the CIDRs from which its Pods connect to remote clusters
-	imageFrom   *cluster       // whose image it gets, if none was given
 	podDNS      bool           // its DNS can't forward the zone
 	secrets     []byte         // new certificates and the proxy's password, as YAML
 	private     bool           // it is reached through relays, which `via` may not name yet

@@ -36,8 +36,7 @@ type Invitation struct {
 	Expires    time.Time         `json:"expires"`
 	Peers      map[string]string `json:"peers"`   // gossip addresses by cluster
 	Secrets    string            `json:"secrets"` // the certificates, as `isthmus pki secrets` prints them
-	// Zone is omitted if it is global, because release 335541a rejects unknown fields. Its key sorts before "secrets": truncation
-	// after the certificates would go undetected.
+	// Zone is omitted if it is global. Its key sorts before "secrets": truncation after the certificates would go undetected.
 	Zone string `json:"domain,omitempty"`
 	// Relays are entries of `via`, which the cluster uses if it is Private or turns out to be.
 	Relays  []string `json:"relays,omitempty"`

@@ -19,7 +19,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -453,12 +452,12 @@ func (f *fleet) awaitReachable(ctx context.Context, c *cluster) error {
 		if err != nil {
 			return "", err
 		}
-		canAsk := func(known api.Cluster) bool { return slices.Contains(known.Features, discovery.Relayed) }
-		older := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return !canAsk(known) && (known.Name == c.Name || len(s.Clusters) == 2) })
 		// Only the load balancers of clouds are slow to start.
 		warming := c.cloudAnnotations() != nil && time.Now().Before(c.warmsUpUntil)
 		c.unreachable = s.Reachable != nil && !*s.Reachable
-		if s.Reachable != nil && (*s.Reachable || !warming && time.Since(began) > staleVerdict) || older || time.Since(began) > limit {
+		isConfirmed := !warming && time.Since(began) > staleVerdict
+		isKnown := s.Reachable != nil && (*s.Reachable || isConfirmed)
+		if isKnown || time.Since(began) > limit {
 			return "", nil
 		}
 		return "waiting for a remote cluster to connect" + reason, nil

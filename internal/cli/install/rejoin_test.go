@@ -45,6 +45,6 @@ func TestOnlyTheRetiredClusterRejoins(t *testing.T) {
 func TestTwinIsAnotherCluster(t *testing.T) {
 	c := &cluster{uid: "green", stored: stored{values: map[string]any{"uid": "from-git"}}}
 	require.True(t, c.isInstance("from-git", "green"))
-	require.True(t, c.isInstance("from-git", ""), "an older release")
+	require.True(t, c.isInstance("from-git", ""), "a stored head without an instance")
 	require.False(t, c.isInstance("from-git", "blue"))
 }

@@ -91,8 +91,7 @@ func HandOver(ctx context.Context, o Options, do func(replica.Retirement) error)
 		return nil
 	})
 	if errors.Is(failed, replica.ErrUnknownCluster) {
-		return fmt.Errorf("the watcher in %s knows no cluster that has the name %s, or is of an older release: "+
-			"check `isthmus status --context %[1]s`", c.Context, c.Name)
+		return fmt.Errorf("the watcher in %s knows no cluster that has the name %s: check `isthmus status --context %[1]s`", c.Context, c.Name)
 	}
 	return cmp.Or(failed, kubeclient.AddRemedy(err))
 }
@@ -164,7 +163,8 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 	return nil
 }
 
-// isInstance reports whether a published uid and instance are the cluster's. Older releases publish no instance.
+// isInstance reports whether a published uid and instance are the cluster's. The instance is empty if it equals the uid.
+// Stored data: it is also empty in a head that was signed before instances existed.
 func (c *cluster) isInstance(uid, instance string) bool {
 	declared, isDeclared := values.UID.Lookup(c.values)
 	hasUID := uid == c.uid || (isDeclared && uid == declared)

@@ -128,7 +128,7 @@ func nodeReady(node corev1.Node) bool {
 const killMargin = 10 * time.Second
 
 // reportClosing says how many connections the replaced tunnel Pods still carry, and when they end. It takes the time from the Pods,
-// because those of older versions do not report it.
+// because a tunnel reports it only once it has received the signal to stop.
 func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
 	pods, err := c.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-tunnel"})
 	if err != nil {
@@ -271,7 +271,7 @@ func (c *cluster) heldCause(ctx context.Context, pod string) string {
 	}
 	var causes []string
 	for _, p := range s.Problems {
-		if p.Code == finding.RelayUnreachable || p.Code == "" { // older watchers send no codes
+		if p.Code == finding.RelayUnreachable {
 			causes = append(causes, p.Text)
 		}
 	}

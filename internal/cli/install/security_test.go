@@ -66,33 +66,21 @@ func TestPodIdentity(t *testing.T) {
 	}
 }
 
-// TestNewClusterWithImageOfAnother: without --image, a new cluster gets the newer settings only if that image is known to support them.
+// TestNewClusterWithImageOfAnother: a new cluster is strict, also if it gets its image from one that is not.
 func TestNewClusterWithImageOfAnother(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
 	}
-	const image = "image: {repository: example.com/isthmus, tag: v1}\n"
-	for stored, want := range map[string]struct{ tunnel, watcher bool }{
-		image: {false, false},
-		image + "security: {restrictReports: true}":                               {true, false},
-		image + "security: {restrictReports: true, restrictWatcherReports: true}": {true, true},
-	} {
-		west, _ := fakeCluster(t, "west")
-		west.installed = true
-		require.NoError(t, west.restore(map[string]string{"values.yaml": stored}))
-		north, _ := fakeCluster(t, "north")
-		delete(north.values, "image")
-		var out strings.Builder
-		f := &fleet{Options: Options{Out: &out, PKI: pki.Dir(t.TempDir())}, clusters: []*cluster{north, west}}
-		require.NoError(t, f.prepare(true))
-		objects, err := north.render()
-		require.NoError(t, err)
+	west, _ := fakeCluster(t, "west")
+	west.installed = true
+	require.NoError(t, west.restore(map[string]string{"values.yaml": "image: {repository: example.com/isthmus, tag: v1}"}))
+	north, _ := fakeCluster(t, "north")
+	delete(north.values, "image")
+	f := &fleet{Options: Options{Out: t.Output(), PKI: pki.Dir(t.TempDir())}, clusters: []*cluster{north, west}}
+	require.NoError(t, f.prepare(true))
+	objects, err := north.render()
+	require.NoError(t, err)
 
-		got := watcherConfigOf(t, objects).Security
-		require.Equal(t, want.tunnel, got.RestrictReports)
-		require.Equal(t, want.watcher, got.RestrictWatcherReports)
-		require.True(t, got.CloseDenied)
-		require.Equal(t, !want.tunnel, strings.Contains(out.String(), "security.restrictReports stays off"), out.String())
-		require.Equal(t, !want.watcher, strings.Contains(out.String(), "security.restrictWatcherReports stays off"), out.String())
-	}
+	got := watcherConfigOf(t, objects).Security
+	require.True(t, got.RestrictReports && got.RestrictWatcherReports && got.CloseDenied, "%+v", got)
 }

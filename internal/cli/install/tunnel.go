@@ -44,7 +44,7 @@ func (f *fleet) applyNoTunnel(c *cluster) error {
 		return fmt.Errorf("%s needs the tunnel, which an earlier --no-tunnel has left out: add --no-tunnel=false to install it", feature)
 	}
 
-	// As the user's own value, it also keeps older versions of connect from installing a tunnel.
+	// As the user's own value, it is not detected again in the next run.
 	values.TunnelEnabled.Delete(c.chosen)
 	values.TunnelEnabled.Set(c.values, false)
 	return nil

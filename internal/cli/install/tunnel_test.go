@@ -154,7 +154,7 @@ func TestNewClusterInheritsNoTunnel(t *testing.T) {
 		f, err := prepareRun(t, pkiDir, *first, nil)
 		require.NoError(t, err)
 		west := configMapOf(t, f.clusters[0])
-		require.Contains(t, west["values.yaml"], "tunnel:\n  enabled: false", "older versions of connect read only that")
+		require.Contains(t, west["values.yaml"], "tunnel:\n  enabled: false", "it is the user's own value")
 
 		f, err = prepareRun(t, pkiDir, connectRun{}, west, nil)
 		require.NoError(t, err)

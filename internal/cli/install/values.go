@@ -185,7 +185,6 @@ func (f *fleet) chooseImage(c *cluster) error {
 		for _, other := range f.clusters { // a new cluster gets what those before it have
 			if same, found := values.Image.Lookup(other.values); found {
 				values.Image.Set(c.values, same)
-				c.imageFrom = cmp.Or(other.imageFrom, other)
 				return nil
 			}
 		}
@@ -213,24 +212,17 @@ func (f *fleet) checkImage(c *cluster) error {
 // chooseSecurity gives a new cluster the strict settings that the user has not given. It precedes the first write, after which
 // an interrupted run finds the cluster installed.
 func (f *fleet) chooseSecurity(c *cluster) error {
-	older := []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied}
-	newer := []values.Key[bool]{values.RestrictReports, values.RestrictWatcher}
-	for _, key := range slices.Concat(older, newer) {
+	for _, key := range []values.Key[bool]{
+		values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied,
+		values.RestrictReports, values.RestrictWatcher,
+	} {
 		if key.Has(c.chosen) {
 			key.Copy(c.values, c.chosen) // `security: null` removes only the user's own
 			continue
 		}
-		if c.installed || key.IsSet(c.values) {
-			continue
+		if !c.installed && !key.IsSet(c.values) {
+			choose(c, key, true)
 		}
-		// A watcher refuses settings that it does not know, and the image of an installed cluster may predate this one.
-		source := c.imageFrom
-		mayBeUnknown := slices.Contains(newer, key) && source != nil && source.installed && !key.Has(source.values)
-		if mayBeUnknown {
-			f.report(c, "Warning: %s stays off, because the image of %s may not support it: set it to true with --values, together with a new --image", key, source.Name)
-			continue
-		}
-		choose(c, key, true)
 	}
 	if values.RequireTunnel.Has(c.chosen) && values.ExposeMode.Get(f.Values) == tunnel {
 		choose(c, values.RequireTunnel, true)

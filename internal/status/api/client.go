@@ -113,9 +113,6 @@ type FailoverQuery struct {
 	Routed bool
 }
 
-// ErrTooOld is wrapped by the error of a watcher that lacks an endpoint.
-var ErrTooOld = errors.New("this watcher is too old")
-
 // busyRetries is how many seconds Failover waits for other checks, for each page.
 const busyRetries = 60
 
@@ -136,8 +133,6 @@ func (c *Client) Failover(ctx context.Context, q FailoverQuery, handle func(surv
 		case refusal.Status == http.StatusTooManyRequests && retries < busyRetries && backoff.Sleep(ctx, time.Second):
 			retries++
 			continue
-		case refusal.Status == http.StatusMethodNotAllowed, refusal.Reason == noSuchPath:
-			return fmt.Errorf("%w for failover checks: upgrade it", ErrTooOld)
 		case err != nil:
 			return err
 		}

@@ -65,7 +65,7 @@ func invented(t *testing.T, size int) (host string) {
 		"destinations": []object{{"service": "next.shop", "cluster": "prod-1", "state": "in", "share": 0.1}},
 	}
 
-	// The smallest clusterset has an older watcher, which counts no agents. The others have lost theirs.
+	// The watcher of the smallest clusterset reports no count of agents. The others have lost theirs.
 	problem := object{"text": "the tunnel of prod-2 is unreachable: " + hostile, "remedy": "run `isthmus gateways`"}
 	status := object{"problems": []object{problem}}
 	if size > 3 {

@@ -117,9 +117,6 @@ func testDemo(t *testing.T) {
 	b.reads("Tunnel connections")
 	b.reads("Virtual IP 127.")
 	b.inspect("demo-service")
-	for path, want := range map[string]string{"/call?name=sensors": "edge", "/encrypted": `"central":`, "/ui": watcherHost} {
-		require.Contains(t, do(b, chromedp.Evaluate[string](fmt.Sprintf("fetch(%q).then((r) => r.text())", path), chromedp.EvalAwaitPromise)), want)
-	}
 
 	b.click("switch", "503 east")
 	b.row("east", "ejected")
@@ -160,7 +157,7 @@ func testDemo(t *testing.T) {
 // testWatcher uses a watcher's own page, by keyboard where that matters.
 func testWatcher(t *testing.T, dir string) {
 	b := openBrowser(t)
-	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/#"+service)) // the form of older releases
+	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/#"+service)) // the short form of a link
 	b.reads("4 clusters, all reachable")
 	b.reads("80 % to east")
 	b.reads("curl http://payment-service.production.global:8080")

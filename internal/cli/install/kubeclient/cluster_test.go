@@ -38,7 +38,7 @@ func TestRefuseUninstall(t *testing.T) {
 	require.ErrorIs(t, err, rest.ErrNotInCluster)
 	require.ErrorContains(t, err, "repair it with `helm rollback mesh 7 -n edge`, or the last revision in `helm history`")
 
-	t.Setenv("ISTHMUS_HELM_ROLLBACK", "") // as in older charts
+	t.Setenv("ISTHMUS_HELM_ROLLBACK", "")
 	require.Equal(t, rest.ErrNotInCluster, RefuseUninstall(t.Context()))
 }
 

@@ -77,7 +77,7 @@ spec:
         - name: hello
           image: IMAGE
           args: [hello, --name, CLUSTER]
-          env: [{name: AGENTS_NAMESPACE, value: OWN_NAMESPACE}] # not a flag, which older images would refuse
+          env: [{name: AGENTS_NAMESPACE, value: OWN_NAMESPACE}] # not a flag, which the image of c04442a2 would refuse
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
           livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 128Mi}} # the server and a client
@@ -182,7 +182,7 @@ func (s *Site) ServerObjects(ctx context.Context, image string, clients []string
 func (s *Site) testServices(hello *unstructured.Unstructured, clients []string) []*unstructured.Unstructured {
 	annotations := hello.GetAnnotations()
 	if allowed := values.DefaultClients.Get(s.Values); allowed == "namespace" || allowed == "none" {
-		// Whole clusters by name: every release with a tunnel reads that form, and it matches unidentified Pods.
+		// Whole clusters by name, because that form matches unidentified Pods too.
 		annotations[export.AnnotationClients] = strings.Join(clients, ",")
 		hello.SetAnnotations(annotations)
 	}
@@ -294,7 +294,8 @@ func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func
 	return false, nil
 }
 
-// sampleSources returns the test Pod's source addresses according to the first remote cluster that can tell. Older releases can't.
+// sampleSources returns the test Pod's source addresses according to the first remote cluster that can tell.
+// One that is not reached through the tunnel can't.
 func (s *Site) sampleSources(ctx context.Context, all []*Site, request func(context.Context, string) (Reply, error)) (seen []netip.Addr, err error) {
 	for _, to := range all {
 		if to.Name == s.Name || to.addressService() == "" {

@@ -25,7 +25,7 @@ import (
 )
 
 func TestReportMasquerading(t *testing.T) {
-	const own, node, older = "10.244.1.5", "192.0.2.11", "400 Bad Request"
+	const own, node = "10.244.1.5", "192.0.2.11"
 	const warning = "Warning: Pod traffic is masqueraded: the tunnel sees the source address " + node
 	for name, tt := range map[string]struct {
 		east, north []string // the responses in turn; the last one repeats
@@ -37,8 +37,7 @@ func TestReportMasquerading(t *testing.T) {
 		"masqueraded":            {[]string{node}, nil, warning},
 		"only between nodes":     {[]string{own, own, node, own}, nil, warning},
 		"late virtual IP":        {[]string{"", "", node}, nil, warning},
-		"one older cluster":      {[]string{older}, []string{node}, warning},
-		"only older clusters":    {[]string{older}, []string{older}, ""},
+		"only north can tell":    {[]string{"east"}, []string{node}, warning},
 		"not through the tunnel": {[]string{"east"}, []string{"north"}, ""},
 		"no response":            {[]string{""}, nil, "could not check"},
 	} {
