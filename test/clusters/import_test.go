@@ -238,9 +238,11 @@ func (s shop) testGateway(t *testing.T) {
 	began := time.Now()
 	s.west.scaleOrders(t, 0)
 	l.awaitOnly(t, "east")
+	failedOver := time.Now()
 	s.west.scaleOrders(t, 2)
 	l.awaitOnly(t, "west")
-	l.requireNoErrors(t, began)
+	l.requireNoErrors(t, failedOver)
+	requireAtMostOneReload(t, l.replies(t, began))
 
 	s.west.kubectl(t, "apply -f "+filepath.Join(deployDir, "examples", "canary.yaml"))
 	s.west.awaitEvent(t, "orders-west", "served by the local cluster")
@@ -252,6 +254,27 @@ func (s shop) testGateway(t *testing.T) {
 	began = time.Now()
 	l.awaitOnly(t, "west") // the usual routing prefers the local cluster
 	l.requireNoErrors(t, began)
+}
+
+// requireAtMostOneReload asserts the limit in docs/failover-reference.md. Traefik and the watcher react to the same change of an
+// EndpointSlice. If Traefik is first, it has no server until its next reload, which it delays by providersThrottleDuration.
+func requireAtMostOneReload(t *testing.T, all []reply) {
+	t.Helper()
+	const throttle = 2 * time.Second // Traefik's default
+	var failed []time.Time
+	for _, r := range all {
+		if r.failed() {
+			require.Contains(t, r.from, "no available server")
+			failed = append(failed, r.sent)
+		}
+	}
+	if len(failed) == 0 {
+		return
+	}
+
+	outage := slices.MaxFunc(failed, time.Time.Compare).Sub(slices.MinFunc(failed, time.Time.Compare))
+	t.Logf("Traefik had no server for %s, and %d requests", outage, len(failed))
+	require.Less(t, outage, throttle*3/2, "a second reload would take twice the throttle")
 }
 
 // testControlPlaneDown checks that a Service stays failed over.
