@@ -311,6 +311,9 @@ func (h successorNetwork) Peers() []Peer {
 }
 
 func (h successorNetwork) Send(string, []byte) error {
+	if !h.of.Head("east").Retired { // a watcher also sends periodic messages
+		return nil
+	}
 	_, err := h.of.Adopt(h.next.Head, h.next.Content)
 	return err
 }
