@@ -112,21 +112,6 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 	require.ElementsMatch(t, alerts, headings, "list A is in rules.yaml, list B in docs/troubleshooting.md")
 }
 
-// TestReleasedRunbooksForward checks that the link in each released alert leads on to that alert's entry.
-func TestReleasedRunbooksForward(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(docs, "runbooks.md"))
-	require.NoError(t, err)
-	require.True(t, strings.HasPrefix(string(page), "See "))
-
-	var forwarded []string
-	for _, section := range strings.Split(strings.ToLower(string(page)), "\n## isthmus")[1:] {
-		name, text, _ := strings.Cut(section, "\n")
-		forwarded = append(forwarded, name)
-		assert.Contains(t, text, "](troubleshooting.md#isthmus"+name+")")
-	}
-	require.ElementsMatch(t, strings.Fields(releasedRunbooks), forwarded)
-}
-
 // statusSources parses the files that produce the findings of `isthmus status`.
 func statusSources(t *testing.T) (parsed []*ast.File) {
 	files, err := filepath.Glob("../internal/status/*.go")
@@ -160,7 +145,7 @@ func findingArguments(call *ast.CallExpr) (code, text ast.Node) {
 	return nil, nil
 }
 
-// TestStatusCodesAreDocumented checks that the API's page lists exactly the codes of `isthmus status`. They are permanent.
+// TestStatusCodesAreDocumented checks that the API's page lists exactly the codes of `isthmus status`.
 func TestStatusCodesAreDocumented(t *testing.T) {
 	name := regexp.MustCompile(`^(?:"|finding\.)(\w+)"?$`) // a constant has the name of its value
 	produced := map[string]bool{}
@@ -350,34 +335,30 @@ func TestLinksResolve(t *testing.T) {
 	}
 }
 
-// releasedLinks are in the messages and alerts of earlier releases, which are still running when the manual has changed.
+// releasedLinks are in the messages, the chart and the alerts of c04442a2, which is still running when the manual has changed.
 var releasedLinks = `
-	deploy/README.md deploy/TROUBLESHOOTING.md docs/annotations.md docs/backup.md#replace-a-lost-ca
-	docs/certificates.md#rotate-the-root-ca docs/databases.md docs/failover-reference.md#clients-with-a-nodes-address docs/failover.md
-	docs/failover.md#clients-with-a-nodes-address docs/failover.md#with-helm-or-git docs/gateways.md#add-the-tunnel docs/http-api.md
-	docs/operation-reference.md docs/operation.md docs/operation.md#dead-nodes docs/operation.md#replace-a-lost-ca
-	docs/operation.md#rotate-the-root-ca docs/outages.md docs/outages.md#dead-nodes docs/platforms.md docs/private-clusters.md
-	docs/private-clusters.md#connect-ipv4-and-ipv6-clusters docs/published-hosts-reference.md docs/published-hosts.md docs/recipes.md
-	docs/replace-and-restore.md#replace-a-lost-ca docs/routed-services.md docs/routing-reference.md docs/routing.md docs/security.md
-	docs/stateful-services.md docs/troubleshooting.md docs/watcher.yaml.md docs/watcher.yaml.md#virtual-ips docs/without-kubernetes.md
-` + regexp.MustCompile(`\w+`).ReplaceAllString(releasedRunbooks, "docs/runbooks.md#isthmus$0")
+	deploy/README.md docs/backup.md#replace-a-lost-ca docs/certificates.md#rotate-the-root-ca
+	docs/failover.md#clients-with-a-nodes-address docs/failover.md#with-helm-or-git docs/gateways.md#add-the-tunnel
+	docs/operation-reference.md docs/outages.md#dead-nodes docs/platforms.md docs/private-clusters.md#connect-ipv4-and-ipv6-clusters
+	docs/published-hosts.md docs/recipes.md docs/replace-and-restore.md docs/security.md docs/stateful-services.md docs/troubleshooting.md
+	docs/watcher.yaml.md#virtual-ips docs/without-kubernetes.md
+` + regexp.MustCompile(`\w+`).ReplaceAllString(releasedRunbooks, "docs/troubleshooting.md#isthmus$0")
 
 const releasedRunbooks = `
 	accesslogdropped addressestaken agentdown agentstale callsfail certificateexpires clusterdropped clustersilent configbroken
-	configneedsrestart cutoff flooded gatewaydown gatewaysetproblem incomplete nameserversdown nameserverstale nameslost
-	networksoverlap nostandby notonepublisher podliststale publishedhostunavailable relayatlimit relayunreachable removalsheld
-	requestsfail serviceunavailable serviceunreachable tunneldown twopublishers untrusted`
+	configneedsrestart cutoff flooded gatewaydown gatewaysetproblem incomplete nameserversdown nameserverstale nameslost networksoverlap
+	nostandby notonepublisher podliststale podsstopped publishedhostunavailable relayatlimit relayunreachable removalsheld requestsfail
+	servicetruncated serviceunavailable serviceunreachable tunneldown twopublishers untrusted`
 
 // quotedHeading is a heading that a message tells the reader to look for.
 type quotedHeading struct{ page, heading string }
 
+// releasedHeadings are those that c04442a2 quotes.
 var releasedHeadings = []quotedHeading{
 	{"deploy/README.md", "Configure DNS forwarding"},
-	{"deploy/README.md", "Let the cluster ask"},
 	{"deploy/README.md", "Remove DNS forwarding"},
 	{"docs/certificates.md", "Rotate the root CA"},
 	{"docs/operation-reference.md", "Limits"},
-	{"docs/operation.md", "Rotate the root CA"},
 	{"docs/published-hosts.md", "Limits"},
 	{"docs/replace-and-restore.md", "Replace a cluster"},
 	{"docs/security.md", "Revoke certificates"},

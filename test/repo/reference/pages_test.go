@@ -19,12 +19,10 @@ import (
 
 const repoRoot = "../../.."
 
-// manualPages returns the file names of the pages. A file without a title only forwards a link that released binaries print.
+// manualPages returns the file names of the pages.
 func manualPages(t *testing.T) []string {
-	files, err := fs.Glob(os.DirFS(filepath.Join(repoRoot, "docs")), "*.md")
+	pages, err := fs.Glob(os.DirFS(filepath.Join(repoRoot, "docs")), "*.md")
 	require.NoError(t, err)
-
-	pages := slices.DeleteFunc(files, func(name string) bool { return strings.HasPrefix(readFile(t, "docs/"+name), "See ") })
 	require.NotEmpty(t, pages)
 	return pages
 }
