@@ -133,6 +133,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- range $i, $rule := .import.rules }}
   {{- if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}
   {{- $_ := set $lists (printf "rules[%d].namespaces" $i) .namespaces }}
+  {{- /* Stored data: chart values may have octets for bytes. */}}
   {{- if and .bytes .octets }}{{ fail (printf "import.rules[%d]: octets is another name for bytes: remove it" $i) }}{{ end }}
   {{- range $field, $size := pick . "bytes" "octets" }}
     {{- $text := toJson $size | trimAll `"` }}{{ $unit := regexFind "[KMG]iB$" $text }}{{ $number := trimSuffix $unit $text | atoi }}

@@ -21,8 +21,8 @@ helm.sh/chart: {{ include "isthmus.chart" .root }}
 
 {{- /*
 "true" if there is a tunnel. By default, a new installation has one, and an upgrade keeps the current state. `helm
-template` sees no cluster, so it omits the tunnel. `helm upgrade --reuse-values` has the defaults of the old chart, perhaps
-without this one's.
+template` sees no cluster, so it omits the tunnel.
+Stored data: `helm upgrade --reuse-values` has the defaults of the chart that stored them, which may lack `tunnel`.
 */ -}}
 {{- define "isthmus.tunnel" -}}
 {{- $there := list -}}
@@ -158,7 +158,7 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{ end -}}
 {{- end }}
 
-{{- /* "true" if the cluster runs name servers. `helm upgrade --reuse-values` may lack all defaults of nameServer. */ -}}
+{{- /* "true" if the cluster runs name servers. Stored data: `helm upgrade --reuse-values` may lack all defaults of nameServer. */ -}}
 {{- define "isthmus.nameServer" -}}
 {{- $values := .Values.nameServer | default dict -}}
 {{- if and (.Values.publish | default dict).zones (ne (toString $values.enabled) "false") -}}
