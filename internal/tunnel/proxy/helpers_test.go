@@ -204,3 +204,8 @@ func say(c *net.TCPConn, line string) (string, error) {
 	b, err := io.ReadAll(c)
 	return string(b), err
 }
+
+// named matches one cluster, for CutWhere.
+func named(want string) func(string) bool {
+	return func(cluster string) bool { return cluster == want }
+}

@@ -226,7 +226,7 @@ func TestSlowDialDoesNotDelayFailover(t *testing.T) {
 		})
 		require.Equal(t, "east ", hear(t, w.clients("west", "east")()))
 		time.Sleep(5 * time.Second)
-		w.clusters["east"].Cut("west")
+		w.clusters["east"].CutWhere(named("west"))
 		synctest.Wait()
 		began := time.Now()
 		require.Equal(t, "north ", hear(t, w.clients("west", "east", "north")()))

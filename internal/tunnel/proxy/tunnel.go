@@ -163,10 +163,8 @@ func (t *Tunnel) IsDisconnected(cluster string) bool {
 // Disconnected returns the clusters that the tunnel keeps dialling, and that no shared link has reached for some time.
 func (t *Tunnel) Disconnected(atLeast time.Duration) []string { return t.links.DownFor(atLeast) }
 
-// Cut closes all links with a cluster, and the connections on them. New ones are up to the Router and the Gate.
-func (t *Tunnel) Cut(cluster string) { t.CutWhere(func(c string) bool { return c == cluster }) }
-
-// CutWhere closes all links with the clusters that match, and the connections on them.
+// CutWhere closes all links with the clusters that match, and the connections on them. New ones are up to the Router
+// and the Gate.
 func (t *Tunnel) CutWhere(match func(cluster string) bool) { t.links.CutWhere(match) }
 
 // LeaveRelay replaces the links through a relay, because one of its replicas is shutting down. Open connections continue.

@@ -222,7 +222,7 @@ func TestCut(t *testing.T) {
 		return c
 	}
 	west, north := connect("west"), connect("north")
-	east.Cut("west")
+	east.CutWhere(named("west"))
 	_, err := west.Read(make([]byte, 1))
 	require.Error(t, err)
 	require.NotErrorIs(t, err, os.ErrDeadlineExceeded)

@@ -206,7 +206,8 @@ func TestOnePodIsEjected(t *testing.T) {
 func TestLostLinkEjectsNothing(t *testing.T) {
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 		s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{})
-		for _, loseLink := range []func(){func() { s.Tunnel.Cut(simshop.East) }, func() { s.Cut(simshop.East, true) }} {
+		isEast := func(cluster string) bool { return cluster == simshop.East }
+		for _, loseLink := range []func(){func() { s.Tunnel.CutWhere(isEast) }, func() { s.Cut(simshop.East, true) }} {
 			time.AfterFunc(time.Second, loseLink)
 			var all sync.WaitGroup
 			for i := range 6 {

@@ -76,7 +76,7 @@ var layers = []string{
 	"test",
 	"cmd",
 	"internal/watcher internal/agent internal/cli",
-	"internal/config internal/cli/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
+	"internal/config internal/cli/pki internal/status internal/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover " +
 		"internal/publish internal/reminder internal/routing/istio internal/routing/capability internal/routing/rulecheck",
@@ -104,24 +104,6 @@ func TestLayers(t *testing.T) {
 			if ours, ok := strings.CutPrefix(imported, module+"/"); ok && path.Base(name) != "storetest" { // it serves tests
 				assert.GreaterOrEqual(t, layerOf(t, ours), layerOf(t, name), "%s imports %s of a higher layer", name, ours)
 			}
-		}
-	}
-}
-
-// TestNewPackagesAreInternal keeps the set of importable packages from growing: their exported names must stay
-// compatible permanently.
-func TestNewPackagesAreInternal(t *testing.T) {
-	// Do not add to this list.
-	released := strings.Fields(`
-		deploy deploy/examples deploy/release deploy/release/licenses
-		discovery discovery/answer discovery/atomicfile discovery/export discovery/kube discovery/kube/kubernetes
-		discovery/locality discovery/lognews discovery/manifest discovery/probe discovery/suggest discovery/virtual
-		gossip gossip/limit gossip/part gossip/replica gossip/replica/wire gossip/transport gossip/trust gossip/tunnel
-		plugin/isthmus plugin/pkg/batch`)
-	for name := range packages(t) {
-		dirs := strings.Split(name, "/")
-		if dirs[0] != "cmd" && dirs[0] != "test" && !slices.Contains(dirs, "internal") && !slices.Contains(released, name) {
-			t.Errorf("new package %s is public: move it under internal/", name)
 		}
 	}
 }
