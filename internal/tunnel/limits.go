@@ -24,10 +24,7 @@ func (l Limits) expand() proxy.Limits {
 	all.Calls = total
 	all.CallsPerService = perService
 	all.ServedPerService = perService
-
-	// Older tunnels, with protocol 1, take a link (a TLS connection between two tunnels) for each connection.
 	all.Links = total
-	all.LinksPerCluster = max(total*3/5, all.LinksPerCluster)
 	return all
 }
 
@@ -44,7 +41,7 @@ func fitBuffers(l proxy.Limits, memory int) proxy.Limits {
 	}
 
 	share := float64(max(memory, minMemory)) / assumedMemory
-	for _, limit := range []*int{&l.Memory, &l.WindowBytes, &l.Stalled, &l.Buffers} {
+	for _, limit := range []*int{&l.Memory, &l.WindowBytes, &l.Stalled} {
 		*limit = int(float64(*limit) * share)
 	}
 	return l

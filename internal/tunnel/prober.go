@@ -2,7 +2,6 @@ package tunnel
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"strings"
 	"sync"
@@ -146,8 +145,6 @@ func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult
 
 	response, err := p.tunnel.Probe(ctx, proxy.Target{Service: string(probe.Service), Subset: probe.Subset, Port: probe.Port}, peers)
 	switch {
-	case errors.Is(err, link.ErrProtocol1):
-		return untested("its tunnel is too old for probes: upgrade it")
 	case response.Limited:
 		return untested("its tunnel has reached a connection limit: try again")
 	case err != nil:

@@ -13,7 +13,7 @@ import (
 
 // This file does the TLS handshake of each connection to the tunnel's port. The port has three kinds of clients:
 //
-//   - Remote tunnels, whose connections become links. They offer one of Config.Protocols by ALPN.
+//   - Remote tunnels, whose connections become links. They offer Protocol by ALPN.
 //   - Clients of this cluster's relay, which forwards links between other clusters. They offer the relay's own ALPN
 //     protocol, and Config.Relays takes their connections over.
 //   - Health checks of load balancers and remote clusters. Their handshakes fail, which is not reported as a refusal.
@@ -60,7 +60,7 @@ func (set *Set) Accept(raw net.Conn, relayed bool, endHandshake func() (evicted 
 
 	// The peer is authenticated. Its protocol says what the connection is for.
 	if protocol == "" {
-		return nil, RefusedProtocol, fmt.Errorf("connection without one of the ALPN protocols %v", set.Protocols)
+		return nil, RefusedProtocol, fmt.Errorf("connection without the ALPN protocol %s", Protocol)
 	}
 	if set.Relays != nil && protocol == set.Relays.Protocol() {
 		set.Relays.Serve(set.Ended, conn, raw)
@@ -74,8 +74,8 @@ func (set *Set) Accept(raw net.Conn, relayed bool, endHandshake func() (evicted 
 // serverHandshake authenticates the client of a connection. It returns the TLS connection even after an error,
 // because isHealthCheck needs its ALPN protocol.
 func (set *Set) serverHandshake(transport *recordConn) (*tls.Conn, trust.ID, error) {
-	cfg := set.Identity.Server(set.checkRemoteTunnel, set.Protocols...)
-	cfg.DynamicRecordSizingDisabled = true // WriteRecords chooses the size
+	cfg := set.Identity.Server(set.checkRemoteTunnel, Protocol)
+	cfg.DynamicRecordSizingDisabled = true // writeRecords chooses the size
 	cfg.GetConfigForClient = set.configForRelayClient
 	conn := tls.Server(transport, cfg)
 

@@ -14,7 +14,7 @@ import (
 // batchSize is about one packet. With larger batches, the peer would idle while a burst of connections is accepted here.
 const batchSize = 1200
 
-// batchWriter does all writes to a link of protocol 2.
+// batchWriter does all writes to a link.
 type batchWriter struct {
 	link *Link
 
@@ -34,7 +34,7 @@ func newBatchWriter(l *Link) *batchWriter {
 
 // Write queues or sends a frame. If a queued frame cannot be sent, the link is closed.
 func (w *batchWriter) Write(frame []byte) (int, error) {
-	isSmall := len(frame) <= BulkSize
+	isSmall := len(frame) <= recordSize
 	if isSmall {
 		if isFull := w.add(frame, batchSize); !isFull {
 			return len(frame), nil
@@ -52,7 +52,7 @@ func (w *batchWriter) Write(frame []byte) (int, error) {
 	// The frame exceeds one TLS record. Collect its records in a buffer, to send them with one system call.
 	buffer := largeBuffers.Get().(*[largeSize]byte)
 	defer largeBuffers.Put(buffer)
-	return len(frame), w.link.WriteRecords(frame, BulkSize, buffer[:])
+	return len(frame), w.link.writeRecords(frame, buffer[:])
 }
 
 // Queue queues a small frame, and never blocks. For that, it lets the batch grow beyond batchSize.

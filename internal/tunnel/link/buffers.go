@@ -11,9 +11,9 @@ import (
 // picks the smaller one that fits.
 const (
 	SmallSize = 2 << 10
-	// largeSize fits a full frame. A large buffer also collects the TLS records of a frame (see Link.WriteRecords), so it has room
-	// for their overhead too.
-	largeSize = FrameSize + (FrameSize/RecordSize+1)*recordOverhead
+	// largeSize fits a full frame, which takes four TLS records. A large buffer also collects those records (see
+	// Link.writeRecords), so it has room for their overhead too.
+	largeSize = 4 * (recordSize + recordOverhead)
 )
 
 var (
@@ -52,7 +52,7 @@ func (c Chunk) Payload() []byte { return c[HeaderSize:] }
 func (c Chunk) Frame() []byte {
 	size := len(c.Payload())
 	if size == 0 {
-		size = FrameEmpty // a length of 0 is FrameEnd, which would end this direction of the connection
+		size = frameEmpty // a length of 0 is frameEnd, which would end this direction of the connection
 	}
 	binary.BigEndian.PutUint16(c, uint16(size))
 	return c

@@ -68,11 +68,6 @@ func (set *Set) dialSession(addrs func() []Peer, lastSetup time.Duration) (*sess
 		return nil, 0, err
 	}
 
-	if l.Protocol() == Proto { // protocol 1 has no sessions
-		set.OnProtocol1(l.Link)
-		return nil, 0, ErrProtocol1
-	}
-
 	estimatedRTT := l.setupTime / minSetupTrips
 	s, err := set.newSession(l.Link, estimatedRTT, yamux.Client)
 	return s, max(l.setupTime, time.Nanosecond), err // zero would mean that there was no link
@@ -101,18 +96,18 @@ func (set *Set) raceAddresses(ctx context.Context, addrs []Peer) (dialedLink, er
 		began := time.Now()
 		l, err := set.dialAndAwaitVerdict(ctx, addrs[i])
 		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
-			set.LogUnreachable(addrs[i], err)
+			set.logUnreachable(addrs[i], err)
 		}
 		return dialedLink{l, time.Since(began)}, err
 	})
 }
 
-// dialAndAwaitVerdict dials a link. In protocol 2 it also waits for the peer's verdict, a Response that accepts or refuses
-// the link, because TLS 1.3 does not tell a client whether its certificate was accepted.
+// dialAndAwaitVerdict dials a link, and waits for the peer's verdict: a Response that accepts or refuses the link. TLS 1.3
+// does not tell a client whether its certificate was accepted.
 func (set *Set) dialAndAwaitVerdict(ctx context.Context, peer Peer) (*Link, error) {
-	l, err := set.Dial(ctx, peer, set.Protocols...)
-	if err != nil || l.Protocol() == Proto {
-		return l, err
+	l, err := set.dialTLS(ctx, peer)
+	if err != nil {
+		return nil, err
 	}
 
 	stopWatching := context.AfterFunc(ctx, func() { _ = l.Close() })
@@ -143,8 +138,8 @@ func checkVerdict(verdict Response, peer Peer) error {
 	return fmt.Errorf("link refused: %.200q", verdict.Reason)
 }
 
-// Dial connects to a remote tunnel, and does the TLS handshake, in which it offers the protocols.
-func (set *Set) Dial(ctx context.Context, peer Peer, protocols ...string) (*Link, error) {
+// dialTLS connects to a remote tunnel, and does the TLS handshake.
+func (set *Set) dialTLS(ctx context.Context, peer Peer) (*Link, error) {
 	identityChanged := set.Identity.Changed() // before the handshake, so that no change is missed
 	raw, err := set.dialPeer(ctx, peer)
 	if err != nil {
@@ -158,8 +153,8 @@ func (set *Set) Dial(ctx context.Context, peer Peer, protocols ...string) (*Link
 		return checkRole(id)
 	}
 	serverName := "tunnel." + peer.Cluster + "." + set.Identity.ID().Clusterset
-	cfg := set.Identity.Client(checkPeer, serverName, protocols...)
-	cfg.DynamicRecordSizingDisabled = true // WriteRecords chooses the size
+	cfg := set.Identity.Client(checkPeer, serverName, Protocol)
+	cfg.DynamicRecordSizingDisabled = true // writeRecords chooses the size
 
 	conn := tls.Client(&recordConn{Conn: raw}, cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
@@ -181,9 +176,9 @@ func (set *Set) dialPeer(ctx context.Context, peer Peer) (net.Conn, error) {
 	return set.DialTCP(ctx, peer.Addr)
 }
 
-// LogUnreachable logs why a link to a peer has failed.
-func (set *Set) LogUnreachable(peer Peer, err error) {
-	if RefusesCertificate(err) {
+// logUnreachable logs why a link to a peer has failed.
+func (set *Set) logUnreachable(peer Peer, err error) {
+	if refusesCertificate(err) {
 		set.Log.Warn("cluster refuses our certificate, and its log has the reason", "cluster", peer.Cluster, "address", peer.Addr)
 	} else {
 		set.Log.Warn("cluster not reached", "cluster", peer.Cluster, "address", peer.Addr, "error", WithoutPorts(err))

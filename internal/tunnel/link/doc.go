@@ -2,8 +2,7 @@
 //
 // A tunnel is the process that carries a cluster's traffic to and from remote clusters. A link is a TLS connection
 // between two tunnels, and a stream is one client connection on a link. The client's tunnel dials the link and opens the
-// streams, and the server's tunnel accepts them. That is protocol 2. In protocol 1 (package linkv1), a link carries one
-// connection at a time.
+// streams, and the server's tunnel accepts them.
 //
 // The package knows no routing, clients or servers: its caller names a cluster's addresses, and decides what a request
 // gets. README.md describes the protocol.

@@ -25,8 +25,14 @@ type Early struct {
 	clientGone   bool
 	buffer       *account.Buffer // is charged for frames; may be nil
 
-	source     Side                                          // has the client's further data; nil if none follows
-	sourceConn interface{ SetReadDeadline(time.Time) error } // interrupts source.Receive
+	source Source // has the client's further data; nil if none follows
+}
+
+// Source is a client whose early data is read while its request waits for the response.
+type Source interface {
+	Side
+	// SetReadDeadline interrupts Receive.
+	SetReadDeadline(time.Time) error
 }
 
 // EarlyBytes returns early data with the first 16 KiB of b. Len says how much it has taken.
@@ -41,11 +47,8 @@ func EarlyBytes(b []byte) *Early {
 	return e
 }
 
-// EarlyFrom returns early data that is read from a client while its request waits for the response. conn and source are
-// the same connection.
-func EarlyFrom(conn interface{ SetReadDeadline(time.Time) error }, source Side) *Early {
-	return &Early{sourceConn: conn, source: source}
-}
+// EarlyFrom returns early data that is read from a client.
+func EarlyFrom(source Source) *Early { return &Early{source: source} }
 
 // ChargeTo charges the data that is read from now on to a buffer.
 func (e *Early) ChargeTo(b *account.Buffer) { e.buffer = b }
@@ -68,7 +71,7 @@ func (e *Early) Forward(w io.Writer, onClientGone func()) (stop func()) {
 		return func() {}
 	}
 
-	_ = e.sourceConn.SetReadDeadline(time.Time{}) // if this fails, so does Receive
+	_ = e.source.SetReadDeadline(time.Time{}) // if this fails, so does Receive
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -76,9 +79,9 @@ func (e *Early) Forward(w io.Writer, onClientGone func()) (stop func()) {
 	}()
 
 	return func() {
-		_ = e.sourceConn.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past wakes the goroutine
+		_ = e.source.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past wakes the goroutine
 		<-stopped
-		_ = e.sourceConn.SetReadDeadline(time.Time{})
+		_ = e.source.SetReadDeadline(time.Time{})
 	}
 }
 
@@ -112,9 +115,9 @@ func (e *Early) copyFromClient(w io.Writer, onClientGone func()) {
 // Replay sends the early data to a server that is connected directly, without a link.
 func (e *Early) Replay(server Side) error {
 	for rest := e.frames; len(rest) > 0; {
-		size, _ := ReadLength(bytes.NewReader(rest)) // cannot fail: we have encoded these frames
-		if size == FrameEmpty {
-			size = 0 // FrameEmpty is no length: it marks an empty datagram
+		size, _ := readLength(bytes.NewReader(rest)) // cannot fail: we have encoded these frames
+		if size == frameEmpty {
+			size = 0 // frameEmpty is no length: it marks an empty datagram
 		}
 		if err := server.Send(rest[:HeaderSize+size]); err != nil {
 			return err

@@ -14,8 +14,7 @@ import (
 // The sizes of frames, in bytes.
 const (
 	HeaderSize = 2
-	MaxPayload = 1<<16 - 3               // leaves the top two lengths for signals; the longest UDP datagram has 65,507 bytes
-	FrameSize  = HeaderSize + MaxPayload // four TLS records
+	MaxPayload = 1<<16 - 3 // leaves the top two lengths for signals; the longest UDP datagram has 65,507 bytes
 
 	// MaxSegment is the payload limit for TCP. With it, a frame, the multiplexer's header and the overhead of TLS fit into
 	// one of Linux's packets before segmentation (GSO). Those have up to 64 KiB, less headers and a part of a segment. A
@@ -28,16 +27,15 @@ const (
 
 // Three values of the length are signals, and have no payload.
 const (
-	FrameEnd   = 0              // this direction has ended
-	FrameReset = MaxPayload + 1 // the sender's client or server was reset
-	FrameEmpty = MaxPayload + 2 // an empty datagram; in protocol 1, a heartbeat
+	frameEnd   = 0              // this direction has ended
+	frameReset = MaxPayload + 1 // the sender's client or server was reset
+	frameEmpty = MaxPayload + 2 // an empty datagram
 )
 
-// The encoded frames for the signals.
+// The encoded frames for the end and the reset.
 var (
-	EndFrame   = binary.BigEndian.AppendUint16(nil, FrameEnd)
-	ResetFrame = binary.BigEndian.AppendUint16(nil, FrameReset)
-	EmptyFrame = binary.BigEndian.AppendUint16(nil, FrameEmpty)
+	endFrame   = binary.BigEndian.AppendUint16(nil, frameEnd)
+	resetFrame = binary.BigEndian.AppendUint16(nil, frameReset)
 )
 
 // Violations of the protocol.
@@ -46,8 +44,8 @@ var (
 	ErrMessage = errors.New("malformed message")
 )
 
-// ReadLength reads the header of a frame.
-func ReadLength(r io.Reader) (int, error) {
+// readLength reads the header of a frame.
+func readLength(r io.Reader) (int, error) {
 	var header [HeaderSize]byte
 	switch n, err := io.ReadFull(r, header[:]); {
 	case n == 1: // half a header
@@ -58,23 +56,17 @@ func ReadLength(r io.Reader) (int, error) {
 	return int(binary.BigEndian.Uint16(header[:])), nil
 }
 
-// ReadChunk reads a frame of an accepted connection. io.EOF is the connection's regular end. A reset and any failure to
-// read are both returned as errReset.
-func ReadChunk(r io.Reader) (Chunk, error) {
-	chargeNothing := func(int) func() { return func() {} }
-	return readChunk(r, chargeNothing)
-}
-
-// readChunk implements ReadChunk. It charges the chunk's memory while it waits for the payload, because the peer may
+// readChunk reads a frame of an accepted connection. io.EOF is the connection's regular end. A reset and any failure to
+// read are both returned as errReset. It charges the chunk's memory while it waits for the payload, because the peer may
 // never send the rest.
 func readChunk(r io.Reader, charge func(size int) (refund func())) (Chunk, error) {
-	size, err := ReadLength(r)
+	size, err := readLength(r)
 	switch {
-	case err != nil, size == FrameReset:
+	case err != nil, size == frameReset:
 		return nil, errReset
-	case size == FrameEnd:
+	case size == frameEnd:
 		return nil, io.EOF
-	case size == FrameEmpty:
+	case size == frameEmpty:
 		size = 0
 	}
 
@@ -90,15 +82,10 @@ func readChunk(r io.Reader, charge func(size int) (refund func())) (Chunk, error
 
 // readMessage reads a frame, and parses its payload as a message.
 func readMessage[M any](r io.Reader, parse func([]byte) (M, error)) (none M, err error) {
-	size, err := ReadLength(r)
+	size, err := readLength(r)
 	if err != nil {
 		return none, err
 	}
-	return ReadPayload(r, size, parse)
-}
-
-// ReadPayload reads and parses a message whose header the caller has read.
-func ReadPayload[M any](r io.Reader, size int, parse func([]byte) (M, error)) (none M, err error) {
 	if size > maxMessage {
 		return none, fmt.Errorf("%w: message of %d bytes", ErrFrame, size)
 	}

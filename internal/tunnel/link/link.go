@@ -13,13 +13,10 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
-// This file has what both ends and both protocols share of a link: the TLS connection between two clusters' tunnels.
+// This file has what both ends share of a link: the TLS connection between two clusters' tunnels.
 
-// The ALPN protocols of links. A process offers all that it speaks.
-const (
-	Proto       = "isthmus-tunnel/1" // one connection at a time on each link
-	ProtoShared = "isthmus-tunnel/2" // streams on shared links
-)
+// Protocol is the ALPN protocol of links.
+const Protocol = "isthmus-tunnel/2"
 
 // Peer is an address of a cluster's tunnel, or of a plaintext gateway. The local cluster needs no address.
 type Peer struct {
@@ -36,7 +33,7 @@ type Peer struct {
 	Incarnation discovery.Incarnation
 }
 
-// Link is an authenticated connection between two tunnels, in either protocol.
+// Link is an authenticated connection between two tunnels.
 type Link struct {
 	*tls.Conn
 	Peer Peer // without an address at the accepting end
@@ -63,9 +60,6 @@ func (l *Link) IsStale() bool {
 	}
 }
 
-// Protocol returns the ALPN protocol.
-func (l *Link) Protocol() string { return l.ConnectionState().NegotiatedProtocol }
-
 // Close closes the link at once. It sends no TLS close_notify, because frames already mark the end of each connection.
 func (l *Link) Close() error {
 	l.untrack()
@@ -80,8 +74,8 @@ func checkRole(id trust.ID) error {
 	return nil
 }
 
-// RefusesCertificate reports whether an error is the peer's TLS alert, which arrives after our side of the handshake.
-func RefusesCertificate(err error) bool {
+// refusesCertificate reports whether an error is the peer's TLS alert, which arrives after our side of the handshake.
+func refusesCertificate(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "bad certificate") // crypto/tls does not export its alerts
 }
 

@@ -108,9 +108,9 @@ const (
 // clusterRefusal matches the reasons with which tunnels of earlier releases refuse a whole cluster. They send no flag for that.
 var clusterRefusal = regexp.MustCompile(`^cluster \S+ (was retired|has not joined the clusterset)`)
 
-// RefusesCluster reports whether the remote tunnel would refuse every request of the local cluster. In protocol 2, only
+// refusesCluster reports whether the remote tunnel would refuse every request of the local cluster. In protocol 2, only
 // older releases send such a refusal on a stream. Newer ones drain the link.
-func (r Response) RefusesCluster() bool {
+func (r Response) refusesCluster() bool {
 	return r.Status == Refused && !r.Checked && clusterRefusal.MatchString(r.Reason)
 }
 

@@ -12,9 +12,8 @@ import (
 
 // TestWireFormat pins the bytes that released peers read and write.
 func TestWireFormat(t *testing.T) {
-	require.Equal(t, "isthmus-tunnel/1", Proto)
-	require.Equal(t, "isthmus-tunnel/2", ProtoShared)
-	require.Equal(t, [][]byte{{0, 0}, {0xff, 0xfe}, {0xff, 0xff}}, [][]byte{EndFrame, ResetFrame, EmptyFrame})
+	require.Equal(t, "isthmus-tunnel/2", Protocol)
+	require.Equal(t, [][]byte{{0, 0}, {0xff, 0xfe}, {0xff, 0xff}}, [][]byte{endFrame, resetFrame, make(Chunk, HeaderSize).Frame()})
 
 	target := Target{Service: "db.shop", Member: "db-0", Port: 5432, UDP: true, Client: netip.MustParseAddrPort("10.0.0.1:80")}
 	const targetBytes = "\x0a\x07db.shop" + "\x12\x04db-0" + "\x18\xb8\x2a" + "\x20\x01" + "\x2a\x0b10.0.0.1:80"

@@ -44,7 +44,7 @@ func (s *session) Read(b []byte) (int, error) {
 		return n, nil
 	}
 
-	n, err := s.ReadRecords(b[:min(len(b), s.in.unreadPayload)])
+	n, err := s.readRecords(b[:min(len(b), s.in.unreadPayload)])
 	if n > 0 {
 		s.in.unreadPayload -= n
 		s.heartbeat.noteReceived(n)

@@ -16,7 +16,6 @@ import (
 var (
 	ErrLost        = errors.New("the cluster vanished, and may have delivered the request")
 	ErrCertificate = errors.New("the cluster refuses our certificate")
-	ErrProtocol1   = errors.New("the cluster speaks only protocol 1")
 	ErrDown        = errors.New("the cluster did not answer a moment ago")
 	ErrLeaving     = errors.New("this process ends, or has a new certificate")
 
@@ -94,7 +93,7 @@ func explainNoLink(err error) (Response, error) {
 	if refusal, ok := errors.AsType[notMemberError](err); ok {
 		return Response{Status: Refused, Reason: refusal.reason}, nil
 	}
-	if RefusesCertificate(err) {
+	if refusesCertificate(err) {
 		return Response{}, ErrCertificate
 	}
 	return Response{}, err
@@ -128,14 +127,14 @@ func (p *Pool) Probe(ctx context.Context, r Request) (Response, error) {
 
 // IsRejection reports whether an error of Probe means that the remote cluster has replied, and accepts no link from us.
 func IsRejection(err error) bool {
-	return errors.As(err, new(notMemberError)) || RefusesCertificate(err)
+	return errors.As(err, new(notMemberError)) || refusesCertificate(err)
 }
 
-func (r Response) refusesFurtherStreams() bool { return r.Status == Draining || r.RefusesCluster() }
+func (r Response) refusesFurtherStreams() bool { return r.Status == Draining || r.refusesCluster() }
 
 // mayDifferOnOtherLink reports whether another link may give a better response to a request.
 func (l *pooledLink) mayDifferOnOtherLink(response Response, arrived time.Time) bool {
-	if response.RefusesCluster() {
+	if response.refusesCluster() {
 		// An old link may end at a retired tunnel, whose address now belongs to its successor. But if the link is newer
 		// than the request, a further dial would find the same tunnel.
 		return l.added.Before(arrived)

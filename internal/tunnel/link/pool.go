@@ -3,7 +3,6 @@ package link
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -17,7 +16,7 @@ import (
 // Both links and dials can be late. A link is late while its reply is overdue by lateAfter, and then gets no new streams. A
 // dial is late once it has exceeded dialTimeout: it goes on, but connections no longer wait for it.
 //
-// A pool is warm for WarmTime after its last use. Set.Maintain keeps a link open for each warm pool, so that the next
+// A pool is warm for warmTime after its last use. Set.Maintain keeps a link open for each warm pool, so that the next
 // connection need not wait for a dial.
 
 const (
@@ -27,15 +26,15 @@ const (
 	// maxLinks is the number of usable links at which a pool is full. A pool grows beyond spreadLinks when its links are busy
 	// or late. With packet loss, sharing a link with a bulk transfer triples the latency.
 	maxLinks = 8
-	// WarmTime is how long a pool keeps a link after its last use.
-	WarmTime = time.Hour
+	// warmTime is how long a pool keeps a link after its last use.
+	warmTime = time.Hour
 
 	// linkRecheck is how often a waiting connection looks at the links again, because nothing signals that a late link has
 	// replied. It is short compared to the delay that has made the link late.
 	linkRecheck = lateAfter / 4
 )
 
-// Pool has the links of protocol 2 to one remote cluster.
+// Pool has the links to one remote cluster.
 type Pool struct {
 	set     *Set
 	created time.Time
@@ -63,12 +62,11 @@ type Pool struct {
 // ended. In each round of the loop, the first of these cases applies:
 //
 //  1. A link can take the stream: return that link.
-//  2. The cluster speaks only protocol 1: return ErrProtocol1.
-//  3. The last dial has failed, and the connection may not wait for another one: return an error.
-//  4. Otherwise dial, wait, and begin the next round.
+//  2. The last dial has failed, and the connection may not wait for another one: return an error.
+//  3. Otherwise dial, wait, and begin the next round.
 //
-// So the loop ends when a dial adds a link or a late link replies (case 1), when a dial fails or becomes late (case 2
-// or 3), or with ctx.
+// So the loop ends when a dial adds a link or a late link replies (case 1), when a dial fails or becomes late (case 2),
+// or with ctx.
 func (p *Pool) acquire(ctx context.Context, arrived time.Time) (*pooledLink, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,11 +77,6 @@ func (p *Pool) acquire(ctx context.Context, arrived time.Time) (*pooledLink, err
 		if l := p.bestLink(); l != nil {
 			p.occupy(l)
 			return l, nil
-		}
-
-		if errors.Is(p.lastDialErr, ErrProtocol1) {
-			p.dialInBackground() // finds out whether the cluster was upgraded
-			return nil, p.lastDialErr
 		}
 
 		// After a failure, a connection waits for at most one dial. It does not wait for a dial that is late already, or
@@ -184,7 +177,7 @@ func compareLoad(a, b *pooledLink) int {
 func (p *Pool) IsDown() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.bestLink() != nil || errors.Is(p.lastDialErr, ErrProtocol1) {
+	if p.bestLink() != nil {
 		return false
 	}
 
@@ -193,7 +186,7 @@ func (p *Pool) IsDown() bool {
 }
 
 // Reaches reports whether a usable link has received something in the last seenWithin, and has replied without a gap for
-// at least steadyFor. A cluster that has answered in protocol 1 counts too.
+// at least steadyFor.
 //
 // Reaches also counts as a use, which keeps the pool warm, and it dials in the background if no link is ready. Callers ask
 // repeatedly whether a cluster could take over a connection. Without a link, the answer for an unused cluster would stay false.
@@ -206,7 +199,7 @@ func (p *Pool) Reaches(seenWithin, steadyFor time.Duration) bool {
 	isReached := func(l *pooledLink) bool {
 		return l.isUsable() && l.heartbeat.silence() < seenWithin && time.Since(l.steadySince) >= steadyFor
 	}
-	return errors.Is(p.lastDialErr, ErrProtocol1) || slices.ContainsFunc(p.links, isReached)
+	return slices.ContainsFunc(p.links, isReached)
 }
 
 func (p *Pool) countUsable() (n int) {

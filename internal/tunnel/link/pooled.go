@@ -183,7 +183,7 @@ func (p *Pool) shouldDrainOld(l *pooledLink, now time.Time) bool {
 // canDoWithout reports whether the pool has another ready link, or has not been used for so long that it needs none.
 func (p *Pool) canDoWithout(l *pooledLink, now time.Time) bool {
 	hasOtherReadyLink := slices.ContainsFunc(p.links, func(other *pooledLink) bool { return other != l && other.isReady() })
-	return hasOtherReadyLink || now.Sub(p.lastUsed) > WarmTime
+	return hasOtherReadyLink || now.Sub(p.lastUsed) > warmTime
 }
 
 // mayReplaceOldLinks is false while too many links are still open that take no new streams.

@@ -1,7 +1,6 @@
 package link
 
 import (
-	"errors"
 	"slices"
 	"time"
 
@@ -110,14 +109,10 @@ func (p *Pool) maintain(isReplaced bool) (isNeeded bool) {
 	defer p.mu.Unlock()
 
 	idleTime := min(time.Since(p.created), time.Since(p.lastUsed)) // lastUsed is zero in a new pool
-	isUnused := idleTime > WarmTime && len(p.links) == 0 && p.dialState == dialIdle
+	isUnused := idleTime > warmTime && len(p.links) == 0 && p.dialState == dialIdle
 	p.closed = isUnused || isReplaced
 
-	// A cluster with protocol 1 needs no shared link: its next connection finds out whether it was upgraded. In a closed
-	// pool, dialIfNoneReady does nothing.
-	if !errors.Is(p.lastDialErr, ErrProtocol1) {
-		p.dialIfNoneReady()
-	}
+	p.dialIfNoneReady() // does nothing in a closed pool
 	return !p.closed
 }
 
@@ -141,7 +136,7 @@ func (set *Set) IsDown(cluster string) bool {
 }
 
 // DownFor returns the clusters that are down, and have been silent for at least the given time. It leaves out the clusters
-// that have not been used for WarmTime, because their pools no longer dial.
+// that have not been used for warmTime, because their pools no longer dial.
 func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
 	for cluster := range set.pools.Range {
 		p := set.currentPool(cluster)
@@ -151,7 +146,7 @@ func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
 
 		p.mu.Lock()
 		isSilent := min(time.Since(p.lastSeen), time.Since(p.created)) >= atLeast
-		isInUse := time.Since(p.lastUsed) < WarmTime
+		isInUse := time.Since(p.lastUsed) < warmTime
 		p.mu.Unlock()
 		if isSilent && isInUse && p.IsDown() {
 			clusters = append(clusters, cluster)

@@ -9,22 +9,19 @@ import (
 // crypto/tls makes a system call for each TLS record that it writes, and for about each one that it reads. This file lets
 // a link write or read all records of a large frame with one call, by a layer between TLS and TCP.
 
-// There are two sizes of record, because crypto/tls keeps room for two of the largest records that it has read for as long as
-// a link is open. Protocol 1 has a link for each connection, so it saves memory with RecordSize, except in bulk transfers.
-// Protocol 2 has few links, and always passes BulkSize to WriteRecords.
 const (
-	// RecordSize is the payload of a small TLS record.
-	RecordSize = 4 << 10
-	// BulkSize is the payload of the largest TLS record.
-	BulkSize = 16 << 10
+	// recordSize is the payload of the largest TLS record.
+	recordSize = 16 << 10
+	// smallRead is the size up to which a read is not worth a large buffer for reading ahead.
+	smallRead = 4 << 10
 	// recordOverhead is what TLS adds to a payload (RFC 8446 section 5.2: header, type and tag).
 	recordOverhead = 5 + 1 + 16
 )
 
-// WriteRecords sends b with one system call, in records of up to recordSize bytes. The records are collected in buffer,
+// writeRecords sends b with one system call, in records of up to recordSize bytes. The records are collected in buffer,
 // which is scratch space for the duration of the call. It must not be nil or overlap b. If it is too small for b and the
 // overhead of the records, a larger one is allocated. Calls must not overlap.
-func (l *Link) WriteRecords(b []byte, recordSize int, buffer []byte) (err error) {
+func (l *Link) writeRecords(b, buffer []byte) (err error) {
 	transport := l.NetConn().(*recordConn)
 	transport.collectWrites(buffer)
 	for len(b) > 0 && err == nil {
@@ -35,10 +32,10 @@ func (l *Link) WriteRecords(b []byte, recordSize int, buffer []byte) (err error)
 	return errors.Join(err, transport.flushWrites())
 }
 
-// ReadRecords reads a part of a frame into b. It waits for one record, and adds those that seem to have arrived with it.
+// readRecords reads a part of a frame into b. It waits for one record, and adds those that seem to have arrived with it.
 // b must not be longer than the rest of the frame, or the call may wait for a frame that has not been sent.
-func (l *Link) ReadRecords(b []byte) (n int, err error) {
-	if len(b) <= RecordSize { // at most one record's worth, so reading ahead is not worth a large buffer
+func (l *Link) readRecords(b []byte) (n int, err error) {
+	if len(b) <= smallRead {
 		return l.Read(b)
 	}
 
@@ -50,9 +47,8 @@ func (l *Link) ReadRecords(b []byte) (n int, err error) {
 		more, err = l.Read(b[n:])
 		n += more
 
-		// This is a guess, which assumes records of RecordSize. A record of BulkSize may have arrived only in part, and the
-		// next Read then waits for its rest.
-		nextPayload := min(RecordSize, len(b)-n)
+		// This is a guess. A record of more than smallRead may have arrived only in part, and the next Read then waits for its rest.
+		nextPayload := min(smallRead, len(b)-n)
 		seemsToHaveRecord := len(transport.unread) >= nextPayload+recordOverhead
 		if err != nil || n == len(b) || !seemsToHaveRecord {
 			break
@@ -65,7 +61,7 @@ func (l *Link) ReadRecords(b []byte) (n int, err error) {
 	return 0, err
 }
 
-// recordConn is the TCP connection below the TLS of a link. During WriteRecords it collects writes, and during ReadRecords it
+// recordConn is the TCP connection below the TLS of a link. During writeRecords it collects writes, and during readRecords it
 // reads ahead. At other times, Write goes straight to TCP, and so does Read once the bytes that were read ahead are used up.
 type recordConn struct {
 	net.Conn

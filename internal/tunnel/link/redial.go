@@ -1,7 +1,6 @@
 package link
 
 import (
-	"errors"
 	"slices"
 	"time"
 )
@@ -13,12 +12,8 @@ import (
 //   - dialInBackground: the pool is not closed or pausing after a failure, and the process is not shutting down.
 //   - startDial: no other dial runs. A connection that waits for a link calls this directly.
 
-const (
-	// pauseAfterFailure is the pause after a failed dial.
-	pauseAfterFailure = 200 * time.Millisecond
-	// pauseAfterProtocol1 is the pause before a cluster that has selected protocol 1 is offered protocol 2 again.
-	pauseAfterProtocol1 = time.Minute
-)
+// pauseAfterFailure is the pause after a failed dial.
+const pauseAfterFailure = 200 * time.Millisecond
 
 // dialState is the state of a pool's dial. startDial leaves dialIdle, and concludeDial makes all other changes.
 type dialState int
@@ -44,7 +39,7 @@ func (p *Pool) dialIfNoneReady() {
 		// An old link is good enough while it cannot be replaced.
 		return l.isUsable() && !l.isBusy() && !p.mayReplaceOldLinks()
 	})
-	if !hasReadyLink && p.countUsable() < maxLinks && time.Since(p.lastUsed) <= WarmTime {
+	if !hasReadyLink && p.countUsable() < maxLinks && time.Since(p.lastUsed) <= warmTime {
 		p.dialInBackground()
 	}
 }
@@ -87,15 +82,12 @@ func (p *Pool) runDial(began time.Time, lastSetupTime time.Duration, done chan s
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.concludeDial(dialIdle, err, began)
-	switch {
-	case err == nil:
-		p.lastSetupTime = setupTime
-		p.addLink(s)
-	case errors.Is(err, ErrProtocol1):
-		p.pausedUntil = time.Now().Add(pauseAfterProtocol1)
-	default:
+	if err != nil {
 		p.pausedUntil = time.Now().Add(pauseAfterFailure)
+		return
 	}
+	p.lastSetupTime = setupTime
+	p.addLink(s)
 }
 
 // concludeDial records the result of a dial, and wakes the connections that wait for it. A late dial is concluded twice:
@@ -113,8 +105,7 @@ func (p *Pool) concludeDial(state dialState, err error, began time.Time) {
 // forgetDialFailure forgets a failed dial if a usable link has received something since that dial began: the cluster is up,
 // and must not count as down. A dial that still runs will replace the result itself. The caller holds the pool's lock.
 func (p *Pool) forgetDialFailure(received time.Time) {
-	isFailure := !errors.Is(p.lastDialErr, ErrProtocol1)
-	if isFailure && p.dialState == dialIdle && received.After(p.lastDialBegan) {
+	if p.dialState == dialIdle && received.After(p.lastDialBegan) {
 		p.lastDialErr = nil
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/libp2p/go-yamux/v5"
 )
 
-// This file is the accepting end of a link of protocol 2, after the handshake.
+// This file is the accepting end of a link, after the handshake.
 //
 // The dialing end owns the state of the link (see linkState). To get rid of a link without resetting its connections,
 // this end asks the dialing end to drain it: to open no more streams, and to report when the last one has ended.

@@ -31,7 +31,7 @@ const linkLostMessage = "link lost, and its connections are reset: the remote tu
 // openBacklog is how many streams of a link can be opened within one round trip.
 const openBacklog = 1024
 
-// session is a link of protocol 2. newSession starts it. Its owner then runs supervise, which calls shutDown in the end.
+// session is a link with its multiplexer. newSession starts it. Its owner then runs supervise, which calls shutDown in the end.
 type session struct {
 	*Link // supplies the methods of net.Conn that muxconn.go does not replace
 

@@ -24,15 +24,12 @@ import (
 
 // Config is what a Set needs. Only Relays may be nil.
 type Config struct {
-	Identity  *trust.Identity
-	Protocols []string // offered and accepted, the preferred one first
-	Relays    Relays
+	Identity *trust.Identity
+	Relays   Relays
 	// IncarnationOf returns the incarnation of the cluster that currently has a name. It must not block.
 	IncarnationOf func(cluster string) discovery.Incarnation
 	// DialTCP connects to the address of a peer that is not reached through Relays.
 	DialTCP func(ctx context.Context, address string) (net.Conn, error)
-	// OnProtocol1 takes over a link that a Pool has dialled if the peer has selected protocol 1.
-	OnProtocol1 func(*Link)
 
 	HandshakeTimeout time.Duration    // for the TLS handshake of an accepted link
 	MaxStreams       int              // how many streams a peer may open on one link
@@ -58,7 +55,7 @@ type Relays interface {
 	Serve(ctx context.Context, secured *tls.Conn, raw net.Conn)
 }
 
-// Set is all links of a process, in both directions and both protocols.
+// Set is all links of a process, in both directions.
 type Set struct {
 	Config
 	pools *xsync.MapOf[string, []*Pool] // by cluster name, one for each incarnation; the slices are immutable

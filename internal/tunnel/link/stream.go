@@ -66,7 +66,7 @@ func (s *Stream) Receive(int) (Chunk, error) { return readChunk(s, s.chargePendi
 // WaitGone implements Side, for a stream whose incoming direction has ended. It returns nil once the peer closes the stream
 // regularly, and errReset after anything else. It ignores the channel.
 func (s *Stream) WaitGone(<-chan struct{}) error {
-	if _, err := ReadLength(s); err != io.EOF { //nolint:errorlint // errors that wrap io.EOF are about the link
+	if _, err := readLength(s); err != io.EOF { //nolint:errorlint // errors that wrap io.EOF are about the link
 		return errReset
 	}
 	return nil
@@ -137,7 +137,7 @@ func (s *Stream) LimitSend(deadline time.Time) { _ = s.muxStream.SetWriteDeadlin
 
 // SendEnd ends the outgoing direction.
 func (s *Stream) SendEnd() error {
-	_, err := s.Write(EndFrame)
+	_, err := s.Write(endFrame)
 	return err
 }
 
@@ -145,7 +145,7 @@ func (s *Stream) SendEnd() error {
 // outgoing direction before the Abort prevents that.
 func (s *Stream) SendReset() {
 	s.LimitSend(time.Now().Add(deadAfter))
-	if _, err := s.Write(ResetFrame); err == nil {
+	if _, err := s.Write(resetFrame); err == nil {
 		_ = s.muxStream.CloseWrite()
 	}
 	s.Abort()

@@ -56,13 +56,10 @@ func (a *Attempt) End(outcome outlier.Outcome) {
 	a.recordOutcome(h, outcome, settings)
 }
 
-// noteAccepted records that a server has accepted a connection. That is a success already if the port has never replied,
-// or if the caller cannot see replies. Otherwise the attempt goes on until the reply.
-func (a *Attempt) noteAccepted(seesReplies bool) {
-	if a.isZero() {
-		return
-	}
-	if awaitsReply := a.hasPortReplied() && seesReplies; awaitsReply {
+// noteAccepted records that a server has accepted a connection. That is a success already if the port has never replied.
+// Otherwise the attempt goes on until the reply.
+func (a *Attempt) noteAccepted() {
+	if a.isZero() || a.hasPortReplied() {
 		return
 	}
 	settings := a.outliers.settings(a.port)

@@ -223,7 +223,6 @@ func (b *bridge) describe() Connection {
 }
 
 // ResetWhere resets the connections and flows of local clients that match, and returns their number.
-// It misses those that Forward and ForwardUDP carry in protocol 1, which have no bridge.
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, bridges := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, b := range bridges.list() {

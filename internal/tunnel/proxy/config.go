@@ -17,12 +17,6 @@ import (
 // This file has the configuration of a Tunnel, and the two interfaces that make its decisions: the Router chooses clusters
 // for local clients, and the Gate chooses local servers. Each has optional extensions, which the Tunnel finds by type assertion.
 
-// The ALPN protocols of links, the TLS connections between two tunnels.
-const (
-	Proto       = link.Proto       // protocol 1: one connection at a time on each link
-	ProtoShared = link.ProtoShared // protocol 2: many connections share a link
-)
-
 // Target is what a connection is for: a port of a service.
 type Target = link.Target
 
@@ -56,8 +50,6 @@ type Config struct {
 	// the port has replied before, or has failed often enough for an ejection (outlier.go). The callee can confirm the outage
 	// with AreServersDown. ServersDown may be nil, and must not block.
 	ServersDown func(Target)
-	// Protocols are offered and accepted on links, the preferred one first; nil: ProtoShared and Proto.
-	Protocols []string
 
 	// Handover is how long new connections are still accepted when the process has to end, so that load balancers can
 	// move to the process that replaces it. Grace is how long open connections may last after Handover.

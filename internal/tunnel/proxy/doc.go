@@ -6,8 +6,7 @@
 //	client ─▶ Forward ─▶ Open ─▶ Router ─▶ stream ═══ shared link, TLS 1.3 ═══▶ Gate ─▶ server
 //
 // The Router says which clusters may take a client's connection, and the Gate which server a remote cluster's connection
-// goes to. So the package knows neither DNS nor Kubernetes, and no policy. Package link speaks protocol 2 with the remote
-// tunnel, and package linkv1 protocol 1 with older releases.
+// goes to. So the package knows neither DNS nor Kubernetes, and no policy. Package link speaks with the remote tunnel.
 //
 // # When a link dies
 //

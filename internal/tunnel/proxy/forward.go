@@ -37,32 +37,23 @@ func (t *Tunnel) serveClient(conn net.Conn, to Target) {
 
 	const isUDP = false
 	var countDrop func() // only UDP drops datagrams
-	t.forward(conn, newSocketSide(conn, isUDP, countDrop), to, addrOf(conn.RemoteAddr()))
+	isAlive := func() bool { return socket.AnswersKeepalive(conn) }
+	t.forward(newSocketSide(conn, isUDP, countDrop), to, addrOf(conn.RemoteAddr()), isAlive)
 }
 
-// forward opens a stream for a client's connection or UDP flow, and starts copying between them. conn and local are two
-// interfaces to that same connection.
-func (t *Tunnel) forward(conn socket.Conn, local link.Side, to Target, from netip.AddrPort) {
+// forward opens a stream for a client's connection or UDP flow, and starts copying between them. isAlive is for the
+// Identifier, and is nil for UDP.
+func (t *Tunnel) forward(local link.Source, to Target, from netip.AddrPort, isAlive func() bool) {
 	to.Client = from
 	client := Client{Refuse: local.Abort}
 	if t.cfg.Identifier != nil {
-		client.Identify = func(ctx context.Context) access.Client {
-			if to.UDP {
-				var isAlive func() bool // nil: UDP has no keepalives
-				return t.cfg.Identifier.Identify(ctx, to, isAlive)
-			}
-			return t.cfg.Identifier.Identify(ctx, to, func() bool { return socket.AnswersKeepalive(conn) })
-		}
+		client.Identify = func(ctx context.Context) access.Client { return t.cfg.Identifier.Identify(ctx, to, isAlive) }
 	}
 
 	// While Open waits for the remote tunnel's response, it can already send the client's first bytes: the early data.
-	stream, err := t.Open(t.ended, to, client, link.EarlyFrom(conn, local))
+	stream, err := t.Open(t.ended, to, client, link.EarlyFrom(local))
 	if err != nil {
 		return // Open has logged the error, and reset the client
-	}
-	if stream.path.v1 != nil { // the remote tunnel speaks only protocol 1 (v1.go)
-		t.forwardV1(conn, stream)
-		return
 	}
 
 	b, onEnd := stream.newBridge(local)

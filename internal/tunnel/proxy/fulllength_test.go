@@ -14,12 +14,3 @@ func TestFullLength(t *testing.T) {
 	t.Run("RandomEnds", TestRandomEnds)
 	t.Run("RollingUpdate", TestRollingUpdate)
 }
-
-// TestProtocol1FullLength does the same for protocol 1.
-func TestProtocol1FullLength(t *testing.T) {
-	need.Prerelease(t)
-	t.Run("RandomEnds", TestRandomEnds)
-	t.Run("RollingUpdate", TestRollingUpdate)
-	t.Run("Idle", TestIdle)
-	t.Run("SlowReader", TestSlowReader)
-}

@@ -80,9 +80,6 @@ func start(t testing.TB, a *trust.Authority, name string, accept func(string, pr
 		Identity: c.id, Router: &c.rules, Gate: &c.rules, Port: port,
 		Logger: slog.New(slog.NewTextHandler(&c.logs, nil)), Registerer: prometheus.NewRegistry(),
 	}
-	if usesProtocol1(t) {
-		onlyProtocol1(&cfg)
-	}
 	for _, f := range change {
 		f(&cfg)
 	}

@@ -23,6 +23,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
@@ -173,7 +174,7 @@ func TestHostileLinkIsBounded(t *testing.T) {
 				raw, err := w.dial(t.Context(), "east")
 				require.NoError(t, err)
 				_, id := issue(t, w.authority, "south", trust.Tunnel)
-				conn := tls.Client(raw, id.Client(nil, "", proxy.ProtoShared))
+				conn := tls.Client(raw, id.Client(nil, "", link.Protocol))
 				hear(t, conn) // the verdict
 				for stream := uint32(1); err == nil; stream += 2 {
 					require.Less(t, stream, uint32(2*1000), "the link is still open")
@@ -194,7 +195,7 @@ func TestStreamOpenedTwice(t *testing.T) {
 		_, id := issue(t, w.authority, "south", trust.Tunnel)
 		raw, err := w.dial(t.Context(), "east")
 		require.NoError(t, err)
-		conn := tls.Client(raw, id.Client(nil, "", proxy.ProtoShared))
+		conn := tls.Client(raw, id.Client(nil, "", link.Protocol))
 		hear(t, conn) // the verdict
 		const window, fin, rst = 1, 4, 8
 		end := func(flag byte) []byte { return []byte{0, window, 0, flag, 0, 0, 0, 1, 0, 0, 0, 0} }

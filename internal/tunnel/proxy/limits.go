@@ -39,10 +39,6 @@ type Limits struct {
 	// Idle is how long a TCP connection may carry no byte, and IdleUDP how long a UDP flow may carry no datagram.
 	Idle, IdleUDP time.Duration
 
-	// Buffers bounds the buffers of 64 KiB in protocol 1: three for each bulk transfer. UDP has a quarter as many in addition.
-	// A flow that gets no buffer loses its datagrams of more than 2 KiB.
-	Buffers int
-
 	// The fields below take their defaults if they are zero.
 
 	// Flows bounds the UDP flows in each direction. Beyond it, the client with the most loses its least recently used ones.
@@ -64,18 +60,17 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		Calls: 20000, CallsPerService: 12000,
-		Links: 20000, LinksPerCluster: 12000, ServedPerService: 12000,
+		Links: 20000, ServedPerService: 12000,
+		LinksPerCluster: 512, // for 32 tunnel Pods, each with 8 usable links and 8 that drain
 
 		Handshakes:       4096,             // 80 MiB
 		HandshakeTimeout: 15 * time.Second, // up to two round trips over two satellite links
-		// A handshake costs 0.3 ms, so 1,000 a second take about a third of a core. The burst is large because a whole cluster
-		// may come from one address. In protocol 1 each connection is a link, and all of them arrive at once after an upgrade.
+		// A handshake costs 0.3 ms, so 1,000 a second take about a third of a core. The burst is large because a load balancer
+		// may give all clusters one address, and their links arrive at once after a restart.
 		Arrivals: 1000, ArrivalBurst: 12000,
 
 		Idle:    24 * time.Hour,    // as kube-proxy's conntrack
 		IdleUDP: 120 * time.Second, // as nf_conntrack_udp_timeout_stream
-
-		Buffers: 2048, // 128 MiB, and 32 MiB for UDP
 
 		Flows:       8192,
 		Stalled:     1024,

@@ -90,8 +90,6 @@ func (t *Tunnel) diagnoseOutgoing(b *bridge) diagnosis {
 		const noLinkOutage = 0
 		hasOtherLocalServer := b.cluster == t.id.Cluster && t.hasOtherServer(b, remote)
 		hasAlternative = hasOtherLocalServer || t.hasOtherRoute(b, noLinkOutage)
-	default: // protocol 1 is not watched
-		return alive
 	}
 
 	if hasAlternative {

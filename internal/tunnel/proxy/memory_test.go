@@ -285,20 +285,12 @@ func TestUpgrade(t *testing.T) {
 	})
 }
 
-// longPause chooses a pause by protocol. Simulating the heartbeats of shared links is slow, and their longest timeout is a minute.
-func longPause(t *testing.T, protocol1, protocol2 time.Duration) time.Duration {
-	if usesProtocol1(t) && !isQuick(t) {
-		return protocol1
-	}
-	return protocol2
-}
-
 // TestIdle: clients may pause for hours, but not for ever.
 func TestIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		require.Equal(t, 24*time.Hour, proxy.DefaultLimits().Idle)
 		w := newWorld(t, "east")
-		idle := longPause(t, 24*time.Hour, 5*time.Minute)
+		const idle = 5 * time.Minute // simulating a day of heartbeats is slow
 		w.start("west", limited(func(l *proxy.Limits) { l.Idle = idle }))
 		c := w.clients("west", "east")()
 		require.Equal(t, "east ", hear(t, c))
@@ -323,7 +315,7 @@ func TestSlowReader(t *testing.T) {
 		go func() { _, _ = c.Write(sent) }()
 		got := make([]byte, len(sent))
 		for at := 0; at < len(got); at += len(got) / 10 {
-			time.Sleep(longPause(t, 10*time.Minute, 70*time.Second))
+			time.Sleep(70 * time.Second) // beyond the longest timeout of a link
 			_, err := io.ReadFull(c, got[at:at+len(got)/10])
 			require.NoError(t, err, at)
 		}

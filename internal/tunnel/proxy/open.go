@@ -216,8 +216,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) tryResult {
 
 		switch {
 		case result.kind == resultOK:
-			seesReplies := result.path.v1 == nil // protocol 1 does not report replies
-			attempt.noteAccepted(seesReplies)
+			attempt.noteAccepted()
 			o.countConnected(cluster)
 			result.attempt = attempt
 			result.incarnation = addrs[0].Incarnation

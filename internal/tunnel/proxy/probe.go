@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"errors"
-	"slices"
 	"syscall"
 	"time"
 
@@ -18,7 +17,7 @@ import (
 const probeTimeout = 10 * time.Second
 
 // Probe probes the cluster with these addresses. That cluster also runs the service's health check, if there is one. An
-// error means that the cluster has not answered, or is too old for probes ([link.ErrProtocol1]).
+// error means that the cluster has not answered.
 func (t *Tunnel) Probe(ctx context.Context, to Target, addrs []Peer) (link.Response, error) {
 	ctx, cancel := t.probeContext(ctx, probeTimeout)
 	defer cancel()
@@ -88,8 +87,6 @@ func (t *Tunnel) sendProbe(ctx context.Context, addrs []Peer, r link.Request) (l
 		return t.probeGateway(ctx, addrs, r), nil
 	case addrs[0].Cluster == t.id.Cluster:
 		return t.probeServers(ctx, t.id.Cluster, r), nil
-	case !slices.Contains(t.cfg.Protocols, ProtoShared):
-		return link.Response{}, link.ErrProtocol1
 	}
 	return t.links.PoolOf(addrs).Probe(ctx, r)
 }

@@ -61,7 +61,7 @@ func (t *Tunnel) Observe(to Target, cluster string, scope outlier.Scope, tunnelA
 	if tunnelAddrs != nil && t.IsDisconnected(cluster) {
 		// IsDisconnected knows only the cluster's name. The addresses may have changed since the failure, so check the current ones.
 		addrs := tunnelAddrs()
-		if len(addrs) == 0 || t.links.PoolOf(addrs).IsDown() || t.v1.AllDown(addrs) {
+		if len(addrs) == 0 || t.links.PoolOf(addrs).IsDown() {
 			return serving.Disconnected
 		}
 	}

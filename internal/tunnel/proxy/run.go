@@ -54,7 +54,6 @@ func (t *Tunnel) shutDown(grace time.Duration) {
 
 	t.awaitLastRequests()
 	t.drainLinks()
-	t.v1.Close()
 	for t.isBusy() && time.Now().Before(deadline) {
 		time.Sleep(shutdownPoll)
 	}

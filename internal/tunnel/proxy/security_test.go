@@ -15,7 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/model/ledger"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 // oneWay is a load balancer that forwards everything to a tunnel, but only the given number of the tunnel's bursts back. It
@@ -64,7 +64,7 @@ func TestRequestIsNeverDeliveredTwice(t *testing.T) {
 	for name, tt := range map[string]struct {
 		bursts   int32
 		failover bool
-	}{"in the handshake": {0, true}, "before the first heartbeat": {1, true}, "before the answer": {2, false}} {
+	}{"in the handshake": {0, true}, "before the verdict": {1, true}, "before the answer": {2, false}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var delivered atomic.Int32
@@ -92,9 +92,6 @@ func TestRequestIsNeverDeliveredTwice(t *testing.T) {
 
 // TestLinkEndsWithCertificate: an idle link takes no new connection after either certificate has expired. Open ones go on.
 func TestLinkEndsWithCertificate(t *testing.T) {
-	if testing.Short() && usesProtocol1(t) {
-		t.Skip("too slow for the race detector")
-	}
 	for _, expiring := range []string{"west", "east"} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "west", "east")
@@ -116,9 +113,6 @@ func TestLinkEndsWithCertificate(t *testing.T) {
 
 // TestRevocationEndsConnections: either end may learn of it first.
 func TestRevocationEndsConnections(t *testing.T) {
-	if testing.Short() && usesProtocol1(t) {
-		t.Skip("too slow for the race detector")
-	}
 	for informed, revoked := range map[string]string{"east": "west", "west": "east"} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "west", "east")
@@ -143,14 +137,14 @@ func TestLocalNameIsRefusedFromOutside(t *testing.T) {
 	east := start(t, a, "east", server(t, says("east")))
 	for _, role := range []trust.Role{trust.Tunnel, trust.Watcher} {
 		_, id := issue(t, a, "east", role)
-		require.ErrorContains(t, firstHeartbeat(east.peer.Addr, id), "bad certificate")
+		require.ErrorContains(t, awaitVerdict(east.peer.Addr, id), "bad certificate")
 	}
 	_, id := issue(t, a, "west", trust.Tunnel)
-	require.NoError(t, firstHeartbeat(east.peer.Addr, id))
+	require.NoError(t, awaitVerdict(east.peer.Addr, id))
 }
 
-func firstHeartbeat(addr string, id *trust.Identity) error {
-	conn, err := tls.Dial("tcp", addr, id.Client(nil, "", proxy.Proto))
+func awaitVerdict(addr string, id *trust.Identity) error {
+	conn, err := tls.Dial("tcp", addr, id.Client(nil, "", link.Protocol))
 	if err != nil {
 		return err
 	}

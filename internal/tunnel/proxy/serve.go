@@ -8,15 +8,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
 
 // This file serves remote clusters. It admits their links, the TLS connections from their tunnels. Each stream on a link is
 // a client's connection: it gets a local server (server.go), and a bridge that copies between the two.
-
-// maxSharedPerCluster bounds the links of protocol 2 from one cluster. It is for 32 tunnel Pods, each with 8 usable links
-// and 8 that drain.
-const maxSharedPerCluster = 512
 
 // ServeLink takes over a connection from a remote tunnel that has arrived through a relay instead of the port.
 func (t *Tunnel) ServeLink(raw net.Conn) {
@@ -54,10 +49,6 @@ func (t *Tunnel) serveAuthenticated(l *link.Link) {
 		defer release()
 	}
 
-	if l.Protocol() == Proto {
-		t.serveV1(linkv1.NewLink(l), verdict)
-		return
-	}
 	t.links.Serve(l, verdict, func(ctx context.Context, stream *link.Stream) bool {
 		return t.spawnActive(func() { t.serveStream(ctx, l, stream) })
 	})
@@ -72,22 +63,17 @@ func (t *Tunnel) acquireLink(l *link.Link) (verdict link.Response, release func(
 	}
 
 	cluster, limits := l.Peer.Cluster, &t.cfg.Limits
-	slots, perCluster := &t.sharedLinks, min(limits.LinksPerCluster, maxSharedPerCluster)
-	if l.Protocol() == Proto {
-		slots, perCluster = &t.v1Links, limits.LinksPerCluster
-	}
-	if !slots.Enter(cluster, perCluster, limits.Links) {
-		err := fmt.Errorf("too many connections: at most %d, and %d of cluster %s", limits.Links, perCluster, cluster)
+	if !t.acceptedLinks.Enter(cluster, limits.LinksPerCluster, limits.Links) {
+		err := fmt.Errorf("too many connections: at most %d, and %d of cluster %s", limits.Links, limits.LinksPerCluster, cluster)
 		t.reportRefusedLink(l, link.RefusedLimit, err)
 		return link.Response{Status: link.Refused, Reason: err.Error()}, nil
 	}
-	return link.Response{Status: link.Accepted}, func() { slots.Leave(cluster) }
+	return link.Response{Status: link.Accepted}, func() { t.acceptedLinks.Leave(cluster) }
 }
 
-// checkMember refuses the link of a cluster outside the clusterset, which could make us buffer its streams. Protocol 1
-// buffers nothing, and so needs no check.
+// checkMember refuses the link of a cluster outside the clusterset, which could make us buffer its streams.
 func (t *Tunnel) checkMember(l *link.Link) error {
-	if gate, ok := t.cfg.Gate.(MemberGate); ok && l.Protocol() == ProtoShared {
+	if gate, ok := t.cfg.Gate.(MemberGate); ok {
 		return gate.Admit(l.Peer.Cluster)
 	}
 	return nil

@@ -155,6 +155,9 @@ func (s *socketSide) SendReset() {
 	}
 }
 
+// SetReadDeadline implements link.Source.
+func (s *socketSide) SetReadDeadline(at time.Time) error { return s.conn.SetReadDeadline(at) }
+
 func (s *socketSide) LimitSend(deadline time.Time) { _ = s.conn.SetWriteDeadline(deadline) }
 func (s *socketSide) Abort()                       { socket.Reset(s.conn) }
 

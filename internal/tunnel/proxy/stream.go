@@ -6,7 +6,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
 
 // This file has the result of Open: the client's end of a connection that a server has accepted. Its bytes are then either
@@ -30,33 +29,23 @@ type Stream struct {
 	hasEarlyData bool    // the client has sent bytes along with the request
 }
 
-// path is what carries a stream's bytes. Open sets either remote and release, or v1. In the second case, newBridge
-// adds remote and release.
+// path is what carries a stream's bytes.
 type path struct {
 	remote  link.Side        // a stream on a link to the server's tunnel, or a socket that was dialled directly
 	release func(clean bool) // frees remote after the end; clean means without a reset
 	// isServerCurrent reports whether the Gate still names the server. It is nil except for a UDP flow to a local server.
 	isServerCurrent func() bool
-
-	v1 *linkv1.Link // a whole link, to a tunnel that speaks only protocol 1 (v1.go)
 }
 
 // Cluster returns the cluster that serves the stream.
 func (s *Stream) Cluster() string { return s.record.serverCluster }
 
-// Server returns the server that has accepted the stream. It is zero unless Upstream.Server was set, and the remote tunnel
-// supports that.
+// Server returns the server that has accepted the stream. It is zero unless Upstream.Server was set.
 func (s *Stream) Server() netip.AddrPort { return s.server }
 
 // newBridge returns a bridge between the stream and local, the client's side, which is nil for a Conn. The bridge is tracked
 // from now on: call onEnd when it has ended, which also ends the stream.
 func (s *Stream) newBridge(local link.Side) (_ *bridge, onEnd func(clean bool)) {
-	// In protocol 1 the stream is a whole link. Wrap it as a link.Side, whose Close or Abort also releases that link.
-	if s.path.v1 != nil {
-		s.path.remote = s.t.v1.Side(s.path.v1)
-		s.path.release = func(bool) {}
-	}
-
 	b := &bridge{local: local, remote: s.path.remote, request: s.record.request, cluster: s.Cluster(), stream: s}
 	b.judge = &replyJudge{stream: s, bridge: b}
 	if b.request.UDP {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
@@ -61,18 +60,8 @@ func (o *opening) tryCluster(ctx context.Context, addrs []Peer, isLast bool) try
 		return o.tryDirect(ctx, addrs, r)
 	}
 
-	// Prefer protocol 2, ProtoShared. Use protocol 1 if either tunnel does not speak it.
-	if slices.Contains(o.t.cfg.Protocols, ProtoShared) {
-		stream, response, release, err := o.t.links.PoolOf(addrs).Open(ctx, r, o.early, o.began)
-		if !errors.Is(err, link.ErrProtocol1) {
-			return o.classify(addrs[0].Cluster, path{remote: stream, release: release}, response, err)
-		}
-	}
-	return o.tryV1(ctx, addrs, r)
-}
-
-// classify turns a remote tunnel's response, in either protocol, into a result. p is the path if the tunnel has accepted.
-func (o *opening) classify(cluster string, p path, response link.Response, err error) tryResult {
+	cluster := addrs[0].Cluster
+	stream, response, release, err := o.t.links.PoolOf(addrs).Open(ctx, r, o.early, o.began)
 	switch {
 	case errors.Is(err, link.ErrLost):
 		return tryResult{kind: resultLost}
@@ -83,7 +72,7 @@ func (o *opening) classify(cluster string, p path, response link.Response, err e
 	case response.Status != link.Accepted:
 		return o.refusedBy(cluster, response)
 	}
-	return tryResult{kind: resultOK, path: p, cluster: cluster, response: response}
+	return tryResult{kind: resultOK, path: path{remote: stream, release: release}, cluster: cluster, response: response}
 }
 
 // tryDirect connects to a server of the local cluster, or to a plaintext gateway.

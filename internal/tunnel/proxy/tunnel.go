@@ -17,12 +17,10 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
 
 // This file builds a Tunnel, and lets its owner inspect and close its links: the TLS connections to remote clusters'
-// tunnels. A shared link (protocol 2) carries many connections at once, and a link of protocol 1 one at a time. run.go has
-// the life cycle.
+// tunnels. A link carries many connections at once. run.go has the life cycle.
 
 // minStreams is the lowest value for a link's limit of streams. That limit only resets a stream, whereas our Limits send a
 // response. So it is set high enough that our Limits are reached first.
@@ -38,7 +36,6 @@ type Tunnel struct {
 	metrics *metrics
 
 	links    *link.Set
-	v1       *linkv1.Pool // idle links of protocol 1
 	outliers outliers
 
 	// Open connections and UDP flows. served and opened are for the access log and access control. connections and flows
@@ -49,10 +46,10 @@ type Tunnel struct {
 	flows       map[string]*bridgeSet // UDP, by direction
 
 	// The state of Limits.
-	account              *account.Account
-	sharedLinks, v1Links limit.Count[string]       // accepted links, by remote cluster
-	handshakes           *limit.Conns              // connections that have not authenticated yet
-	arrivals             *limit.Rate[limit.Source] // new links, by source address
+	account       *account.Account
+	acceptedLinks limit.Count[string]       // by remote cluster
+	handshakes    *limit.Conns              // connections that have not authenticated yet
+	arrivals      *limit.Rate[limit.Source] // new links, by source address
 
 	// The steps of a shutdown, in their order. Only shutDown and stop take them.
 	leaving    context.Context // cancelled when no new connections are accepted
@@ -112,9 +109,6 @@ func (cfg Config) withDefaults() Config {
 	if cfg.Dial == nil {
 		cfg.Dial = newDialer().dial
 	}
-	if cfg.Protocols == nil {
-		cfg.Protocols = []string{ProtoShared, Proto}
-	}
 	if cfg.IncarnationOf == nil {
 		cfg.IncarnationOf = func(string) discovery.Incarnation { return discovery.Incarnation{} }
 	}
@@ -133,13 +127,11 @@ func (t *Tunnel) initLinks(dialLink dialFunc) {
 	maxStreams := max(limits.Links+2*limits.Flows, minStreams)
 	t.links = link.NewSet(link.Config{
 		Identity:      t.cfg.Identity,
-		Protocols:     t.cfg.Protocols,
 		Relays:        t.cfg.Relays,
 		IncarnationOf: t.cfg.IncarnationOf,
 		DialTCP: func(ctx context.Context, address string) (net.Conn, error) {
 			return t.dialChecked(ctx, dialLink, "tcp", address, remoteAddress)
 		},
-		OnProtocol1:      func(l *link.Link) { t.v1.Put(linkv1.NewLink(l)) },
 		HandshakeTimeout: limits.HandshakeTimeout,
 		MaxStreams:       maxStreams,
 		Account:          t.account,
@@ -149,18 +141,15 @@ func (t *Tunnel) initLinks(dialLink dialFunc) {
 		Log:              t.log,
 		Gauge:            t.metrics.links,
 	})
-	t.v1 = linkv1.NewPool(t.links, limits.Buffers)
 }
 
-// LastSeen returns when something last arrived on a shared link to a cluster, or zero if it has not been used lately.
+// LastSeen returns when something last arrived on a link to a cluster, or zero if it has not been used lately.
 func (t *Tunnel) LastSeen(cluster string) time.Time { return t.links.LastSeen(cluster) }
 
 // IsDisconnected reports whether the links to a cluster have failed lately.
-func (t *Tunnel) IsDisconnected(cluster string) bool {
-	return t.links.IsDown(cluster) || t.v1.HasFailed(cluster)
-}
+func (t *Tunnel) IsDisconnected(cluster string) bool { return t.links.IsDown(cluster) }
 
-// Disconnected returns the clusters that the tunnel keeps dialling, and that no shared link has reached for some time.
+// Disconnected returns the clusters that the tunnel keeps dialling, and that no link has reached for some time.
 func (t *Tunnel) Disconnected(atLeast time.Duration) []string { return t.links.DownFor(atLeast) }
 
 // CutWhere closes all links with the clusters that match, and the connections on them. New ones are up to the Router

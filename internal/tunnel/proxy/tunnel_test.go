@@ -2,6 +2,7 @@ package proxy_test
 
 import (
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -21,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -99,7 +101,7 @@ func TestOverloaded(t *testing.T) {
 	a := authority(t)
 	north, west := start(t, a, "north", server(t, says("north"))), start(t, a, "west", nil)
 	_, id := issue(t, a, "east", trust.Tunnel)
-	l, err := tls.Listen("tcp", "127.0.0.1:0", id.Server(nil, proxy.Proto))
+	l, err := tls.Listen("tcp", "127.0.0.1:0", id.Server(nil, link.Protocol))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	go func() {
@@ -394,8 +396,6 @@ func TestNoise(t *testing.T) {
 		{"silence", "", "", "tls"},
 		{"another protocol", "h2", "", "tls"},
 		{"no protocol", "none", "", "protocol"},
-		{"a long message", proxy.Proto, "\x7f\xff", "protocol"},
-		{"no target", proxy.Proto, "\x00\x02hi", "protocol"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			before := counted(t, registry, "isthmus_tunnel_refused_total", tc.reason)
@@ -419,7 +419,7 @@ func TestNoise(t *testing.T) {
 		})
 	}
 	for range 20 { // links that are never used, of one cluster
-		c, err := tls.Dial("tcp", east.peer.Addr, stranger.Client(nil, "", proxy.Proto))
+		c, err := tls.Dial("tcp", east.peer.Addr, stranger.Client(nil, "", link.Protocol))
 		require.NoError(t, err)
 		defer c.Close()
 	}
@@ -432,6 +432,59 @@ func TestNoise(t *testing.T) {
 	wait.For(t, func(try wait.Try) {
 		require.Equal(try, 1.0, counted(t, registry, "isthmus_tunnel_calls_total", "orders.shop"))
 	})
+}
+
+// TestInvalidRequest: its stream is reset, and it is counted.
+func TestInvalidRequest(t *testing.T) {
+	for name, request := range map[string]string{"a long message": "\x7f\xff", "no target": "\x00\x02hi"} {
+		t.Run(name, func(t *testing.T) {
+			a, registry := authority(t), prometheus.NewRegistry()
+			east := start(t, a, "east", nil, func(c *proxy.Config) { c.Registerer = registry })
+			_, south := issue(t, a, "south", trust.Tunnel)
+			raw, err := dial(t, east.peer.Addr)
+			require.NoError(t, err)
+			conn := tls.Client(raw, south.Client(nil, "", link.Protocol))
+			_, err = conn.Read(make([]byte, 100)) // the verdict
+			require.NoError(t, err)
+
+			const stream, rst = 1, 8
+			_, err = conn.Write(dataFrame(stream, []byte(request)))
+			require.NoError(t, err)
+			for isReset := false; !isReset; { // the multiplexer's other frames have no payload either
+				var header [12]byte
+				_, err = io.ReadFull(conn, header[:])
+				require.NoError(t, err)
+				isReset = header[3]&rst != 0 && binary.BigEndian.Uint32(header[4:]) == stream
+			}
+			require.Equal(t, 1.0, counted(t, registry, "isthmus_tunnel_refused_total", "protocol"))
+		})
+	}
+}
+
+// TestUnsupportedProtocol: a tunnel that lacks link.Protocol gets no link in either direction, and clients go to the next cluster.
+func TestUnsupportedProtocol(t *testing.T) {
+	const unsupported, alert = "isthmus-tunnel/1", "no application protocol"
+	a, registry := authority(t), prometheus.NewRegistry()
+	north, west := start(t, a, "north", server(t, says("north"))), start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = registry })
+	_, east := issue(t, a, "east", trust.Tunnel)
+
+	_, err := tls.Dial("tcp", west.peer.Addr, east.Client(nil, "", unsupported))
+	require.ErrorContains(t, err, alert)
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, 1.0, counted(t, registry, "isthmus_tunnel_refused_total", "tls"))
+		require.Contains(try, west.logs.String(), unsupported)
+	})
+
+	eastAddr, err := server(t, func(c *net.TCPConn) {
+		defer c.Close()
+		_ = tls.Server(c, east.Server(nil, unsupported)).Handshake()
+	})("", orders)
+	require.NoError(t, err)
+	west.route(&cluster{peer: proxy.Peer{Cluster: "east", Addr: eastAddr.String()}}, north)
+	got, err := ask(t, west.forward(t, orders), "hello")
+	require.NoError(t, err)
+	require.Equal(t, "north: hello", got)
+	require.Regexp(t, "cluster not reached.*"+alert, west.logs.String())
 }
 
 // TestHealthCheck: a client that wants to know no more than whether TLS is spoken here is nothing to tell of.
@@ -499,47 +552,6 @@ func TestLateReset(t *testing.T) {
 		})
 	}
 	require.NoError(t, clients.Wait(), west.logs.String())
-}
-
-// TestLongDatagrams: in protocol 1, if memory is short, long answers are lost. None arrives cut off.
-func TestLongDatagrams(t *testing.T) {
-	long, err := net.ListenPacket("udp", "127.0.0.1:0")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = long.Close() })
-	go func() {
-		for b := make([]byte, 100); ; {
-			_, from, err := long.ReadFrom(b)
-			if err != nil {
-				return
-			}
-			_, _ = long.WriteTo(make([]byte, 3000), from)
-			_, _ = long.WriteTo([]byte("short"), from)
-		}
-	}()
-	a := authority(t)
-	east := start(t, a, "east", func(string, proxy.Target) (netip.AddrPort, error) {
-		return long.LocalAddr().(*net.UDPAddr).AddrPort(), nil
-	}, func(c *proxy.Config) {
-		c.Limits = proxy.DefaultLimits()
-		c.Limits.Buffers = 0
-		onlyProtocol1(c)
-	})
-	west := start(t, a, "west", nil)
-	west.route(east)
-	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
-	require.NoError(t, err)
-	go west.ForwardUDP(socket, orders)
-	t.Cleanup(func() { _ = socket.Close() })
-	c, err := net.Dial("udp", socket.LocalAddr().String())
-	require.NoError(t, err)
-	defer c.Close()
-	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
-	_, err = c.Write([]byte("hello"))
-	require.NoError(t, err)
-	got := make([]byte, 4000)
-	n, err := c.Read(got)
-	require.NoError(t, err)
-	require.Equal(t, "short", string(got[:n]))
 }
 
 // TestStalled: a process that has to end does not wait for clients that don't read.

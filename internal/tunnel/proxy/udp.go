@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
@@ -51,8 +50,8 @@ func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 
 		if newFlow := s.enqueue(datagram[:n], client); newFlow != nil {
 			t.noteClient()
-			// The flow is both the socket.Conn and the link.Side of forward.
-			if !t.spawn(func() { t.forward(newFlow, newFlow, to, addrOf(client)) }) {
+			var isAlive func() bool // nil: UDP has no keepalives
+			if !t.spawn(func() { t.forward(newFlow, to, addrOf(client), isAlive) }) {
 				return
 			}
 		}
@@ -89,7 +88,6 @@ func (s *udpSocket) enqueue(datagram []byte, from *net.UDPAddr) (newFlow *flow) 
 		s.flows[from.AddrPort()] = f
 		newFlow = f
 	}
-	f.datagrams.Add(1)
 
 	cost := queueCost + len(datagram)
 	if f.queued >= flowQueue || s.account.Take(account.Datagrams, f.owner(), cost) != account.Granted {
@@ -112,12 +110,11 @@ func (s *udpSocket) close() {
 	}
 }
 
-// flow is the datagrams of one client port. It implements link.Side for a bridge, and socket.Conn for protocol 1.
+// flow is the datagrams of one client port. It implements link.Source.
 type flow struct {
-	socket    *udpSocket
-	client    *net.UDPAddr
-	datagrams atomic.Int64  // how many the client has sent
-	wake      chan struct{} // notified when one of the fields below has changed
+	socket *udpSocket
+	client *net.UDPAddr
+	wake   chan struct{} // notified when one of the fields below has changed
 
 	// Guarded by the socket's lock.
 	queue    []link.Chunk
@@ -125,9 +122,6 @@ type flow struct {
 	deadline time.Time // for reading
 	closed   bool
 }
-
-// Datagrams returns how many datagrams the client has sent, for protocol 1.
-func (f *flow) Datagrams() int64 { return f.datagrams.Load() }
 
 func (f *flow) owner() account.Owner {
 	return account.Owner{Service: f.socket.service, Client: addrOf(f.client).Addr()}
@@ -171,36 +165,15 @@ func (f *flow) Receive(int) (link.Chunk, error) {
 	}
 }
 
-// Read waits for the next datagram that fits b. It drops larger ones.
-func (f *flow) Read(b []byte) (int, error) {
-	for {
-		c, err := f.Receive(link.MaxPayload)
-		if err != nil {
-			return 0, err
-		}
-		if len(c.Payload()) <= len(b) {
-			return copy(b, c.Payload()), nil
-		}
-		f.socket.drop(dropQueue, 1) // protocol 1 is short of buffers
-	}
-}
-
-// Write sends one datagram to the client.
-func (f *flow) Write(b []byte) (int, error) {
-	n, err := f.socket.conn.WriteTo(b, f.client)
-	if err != nil {
+// Send sends one datagram to the client. It never fails, because a lost datagram does not end the flow.
+func (f *flow) Send(c link.Chunk) error {
+	if _, err := f.socket.conn.WriteTo(c.Payload(), f.client); err != nil {
 		f.socket.drop(dropSend, 1)
 	}
-	return n, err
-}
-
-// Send is Write for a bridge. It never fails.
-func (f *flow) Send(c link.Chunk) error {
-	_, _ = f.Write(c.Payload()) // a lost datagram does not end the flow
 	return nil
 }
 
-// SetReadDeadline ends a Read at that time, also one that has begun.
+// SetReadDeadline ends a Receive at that time, also one that has begun.
 func (f *flow) SetReadDeadline(at time.Time) error {
 	f.socket.mu.Lock()
 	defer f.socket.mu.Unlock()

@@ -32,8 +32,8 @@ func TestFlowClosesWhileItIsRead(t *testing.T) {
 			read := make(chan struct{})
 			go func() {
 				defer close(read)
-				for b := make([]byte, 10); ; {
-					if _, err := f.Read(b); err != nil {
+				for {
+					if _, err := f.Receive(0); err != nil {
 						return
 					}
 				}

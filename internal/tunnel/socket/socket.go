@@ -16,15 +16,9 @@ import (
 // 10 Gbit/s within a cluster.
 const socketBuffer = 128 << 10
 
-// Conn is a connection from a client or to a server: a TCP or UDP socket, or one client's flow on a shared UDP socket.
-type Conn interface {
-	io.ReadWriteCloser
-	SetReadDeadline(time.Time) error
-}
-
 // Prepare sets up the socket of a client or server of this cluster. From then on, closing it sends a reset, even if
 // this process is killed. Call EndRegularlyOnClose before a regular close.
-func Prepare(c Conn) {
+func Prepare(c net.Conn) {
 	ResetOnClose(c)
 	if tcp, ok := c.(*net.TCPConn); ok {
 		_ = tcp.SetReadBuffer(socketBuffer)
@@ -44,25 +38,25 @@ func LimitUnsent(c net.Conn, bytes int) {
 
 // Watch makes the kernel send TCP keepalives early and often, so that Silence can tell a dead server from an idle one.
 // The kernel gives up after about 150 s, as with Go's defaults.
-func Watch(c Conn) {
+func Watch(c net.Conn) {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 73})
 	}
 }
 
 // Reset closes a connection so that its other end sees an error instead of EOF.
-func Reset(c Conn) {
+func Reset(c net.Conn) {
 	ResetOnClose(c)
 	_ = c.Close()
 }
 
 // ResetOnClose makes the kernel send a reset when the connection is closed, and discard what is unsent.
-func ResetOnClose(c Conn) { setLinger(c, 0) }
+func ResetOnClose(c net.Conn) { setLinger(c, 0) }
 
 // EndRegularlyOnClose undoes ResetOnClose: after a close, the kernel delivers what is unsent, and then a FIN.
-func EndRegularlyOnClose(c Conn) { setLinger(c, -1) }
+func EndRegularlyOnClose(c net.Conn) { setLinger(c, -1) }
 
-func setLinger(c Conn, sec int) {
+func setLinger(c net.Conn, sec int) {
 	if tcp, ok := c.(interface{ SetLinger(sec int) error }); ok {
 		_ = tcp.SetLinger(sec) // fails on a closed connection only
 	}
@@ -70,7 +64,7 @@ func setLinger(c Conn, sec int) {
 
 // Peek waits until isEnough accepts the first bytes of a TCP connection, and returns them without consuming them. It also
 // returns when it has limit bytes, or the peer sends no more. For other connections it returns nil.
-func Peek(c Conn, limit int, isEnough func([]byte) bool) ([]byte, error) {
+func Peek(c net.Conn, limit int, isEnough func([]byte) bool) ([]byte, error) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return nil, nil

@@ -20,7 +20,7 @@ func hasPeerClosed(fd uintptr) bool {
 
 // Aborted reports whether an EOF from a read was really a reset. The kernel reports a reset only once: if a write has
 // got that error, the next read sees an ordinary EOF. The result is valid only while our sending side is still open.
-func Aborted(c Conn) bool {
+func Aborted(c net.Conn) bool {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return false
@@ -55,7 +55,7 @@ func sinceLastReceived(info *unix.TCPInfo) time.Duration {
 // AnswersKeepalive reports whether the peer is still there: it sends data, or acknowledges a TCP keepalive. Another host
 // that has taken over the peer's address answers with a reset. The call waits 2.5 s for an answer, and longer if
 // this process is suspended or short of CPU.
-func AnswersKeepalive(c Conn) bool {
+func AnswersKeepalive(c net.Conn) bool {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return false
@@ -88,7 +88,7 @@ func AnswersKeepalive(c Conn) bool {
 
 // Silence returns how long the peer has sent nothing, and whether it has missed several probes or retransmissions meanwhile. A
 // peer that has merely stopped reading still answers them.
-func Silence(c Conn) (_ time.Duration, missed bool) {
+func Silence(c net.Conn) (_ time.Duration, missed bool) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return 0, false
@@ -102,7 +102,7 @@ func Silence(c Conn) (_ time.Duration, missed bool) {
 
 // Mute makes the kernel drop the incoming packets of a connection, or accept them again. Meanwhile the peer gets no
 // acknowledgements, as if this end were unreachable. A kernel that refuses the filter keeps acknowledging.
-func Mute(c Conn, muted bool) {
+func Mute(c net.Conn, muted bool) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return

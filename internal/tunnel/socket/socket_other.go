@@ -10,7 +10,7 @@ import (
 // This file has the fallbacks for systems other than Linux. socket_linux.go says what the functions are for.
 
 // Aborted cannot tell a reset from an EOF on this system.
-func Aborted(Conn) bool { return false }
+func Aborted(net.Conn) bool { return false }
 
 // hasPeerClosed cannot ask the kernel on this system.
 func hasPeerClosed(uintptr) bool { return false }
@@ -19,10 +19,10 @@ func hasPeerClosed(uintptr) bool { return false }
 func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(max(bytes, socketBuffer)) }
 
 // Silence cannot ask the kernel on this system.
-func Silence(Conn) (_ time.Duration, missed bool) { return 0, false }
+func Silence(net.Conn) (_ time.Duration, missed bool) { return 0, false }
 
 // Mute does nothing on this system.
-func Mute(Conn, bool) {}
+func Mute(net.Conn, bool) {}
 
 // AnswersKeepalive cannot ask the kernel on this system, so it fails closed.
-func AnswersKeepalive(Conn) bool { return false }
+func AnswersKeepalive(net.Conn) bool { return false }

@@ -20,7 +20,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
@@ -40,10 +39,10 @@ type figure struct {
 }
 
 // row has a figure's value for each way.
-type row struct{ direct, tunnel, v1, haproxy float64 }
+type row struct{ direct, tunnel, haproxy float64 }
 
-// BenchmarkTunnel measures what a connection through the tunnel costs, beside a direct one, protocol 1
-// and HAProxy. All figures are medians over the rounds.
+// BenchmarkTunnel measures what a connection through the tunnel costs, beside a direct one and HAProxy.
+// All figures are medians over the rounds.
 func BenchmarkTunnel(b *testing.B) {
 	if outsideReason != "" {
 		need.Missing(b, outsideReason)
@@ -55,7 +54,7 @@ func BenchmarkTunnel(b *testing.B) {
 	for b.Loop() {
 		table := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0) // b.Output() ends after ten lines
 		b.Cleanup(func() { _ = table.Flush() })                  // also the rows before a failure
-		fmt.Fprint(table, "\n\tdirect\tprotocol 2\tprotocol 1\tHAProxy\ttarget\t\n")
+		fmt.Fprint(table, "\n\tdirect\ttunnel\tHAProxy\ttarget\t\n")
 		isWanted := regexp.MustCompile(*only).MatchString
 		measure := func(rounds int, f func(way) []float64, figures ...figure) {
 			if !isWanted(figures[0].name) {
@@ -97,7 +96,7 @@ func BenchmarkTunnel(b *testing.B) {
 			return []float64{bytes * 8 / 1e6 / took.Seconds()}
 		}, figure{"throughput, 50 ms away", "%.0f Mbit/s", "0.95 × direct", func(r row) bool { return r.tunnel >= 0.95*r.direct }})
 		measure(1, func(w way) []float64 { return besideBulk(b, w.far) },
-			figure{"first byte beside two downloads, 1 % loss, p99", "%.0f ms", "1.5 × protocol 1", func(r row) bool { return r.tunnel <= 1.5*r.v1 }},
+			figure{"first byte beside two downloads, 1 % loss, p99", "%.0f ms", "direct", func(r row) bool { return r.tunnel <= r.direct }},
 			figure{"request on an open connection that may share their link, p99", "%.0f ms", "1.2 × direct", func(r row) bool { return r.tunnel <= 1.2*r.direct }})
 		measure(1, func(w way) []float64 { return []float64{besideManyDownloads(b, w.far)} },
 			figure{"first byte beside 32 downloads on 10 Mbit/s", "%.0f ms", "2 × direct", func(r row) bool { return r.tunnel <= 2*r.direct }})
@@ -153,7 +152,7 @@ func startWays(tb testing.TB, server, udp netip.AddrPort, base int) []way {
 	far := func(at netip.AddrPort) string { return there + ":" + strconv.Itoa(int(at.Port())) }
 	ways := []way{
 		{name: "direct", near: server.String(), far: far(server), udp: udp.String(), farUDP: far(udp)},
-		tunnels(tb, ca, dir, server, udp, proxy.ProtoShared, base), tunnels(tb, ca, dir, server, udp, proxy.Proto, base+20), haproxy(tb, dir, server, base+10),
+		tunnels(tb, ca, dir, server, udp, base), haproxy(tb, dir, server, base+10),
 	}
 	for _, w := range ways {
 		require.Eventually(tb, func() bool { return exchange(w.near) == nil }, 10*time.Second, 10*time.Millisecond, w.name)
@@ -171,7 +170,7 @@ func startWays(tb testing.TB, server, udp netip.AddrPort, base int) []way {
 
 func (f figure) print(table io.Writer, samples [][]float64) {
 	fmt.Fprint(table, f.name, "\t")
-	var v [4]float64
+	var v [3]float64
 	for i := range v {
 		v[i] = median(samples[i])
 		if text := fmt.Sprintf(f.format, v[i]); math.IsNaN(v[i]) {
@@ -181,7 +180,7 @@ func (f figure) print(table io.Writer, samples [][]float64) {
 		}
 	}
 	fmt.Fprint(table, f.target, "\t")
-	if f.holds != nil && !f.holds(row{v[0], v[1], v[2], v[3]}) {
+	if f.holds != nil && !f.holds(row{v[0], v[1], v[2]}) {
 		fmt.Fprint(table, "MISSED")
 	}
 	fmt.Fprintln(table)

@@ -100,9 +100,9 @@ func serveBehindVeth(tb testing.TB) netip.AddrPort {
 	return serve(tb, l)
 }
 
-// shortConnections returns how many fail. The target is absolute and takes minutes, so only protocol 2 is measured.
+// shortConnections returns how many fail. The target is absolute and takes minutes, so only the tunnel is measured.
 func shortConnections(w way) []float64 {
-	if w.name != "protocol 2" {
+	if w.name != "tunnel" {
 		return []float64{math.NaN()}
 	}
 	var clients atomic.Int32

@@ -46,7 +46,6 @@ type role struct {
 	Pods int // how many it knows, the first of which is the client; 0: clients are not identified
 	Log  bool
 
-	Protocols       []string
 	Handover, Grace time.Duration
 }
 
@@ -79,7 +78,7 @@ func run(text string) error {
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	relays := newRelays(id, log)
-	config := proxy.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log}
+	config := proxy.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Handover: r.Handover, Grace: r.Grace, Logger: log}
 	if err := r.addIdentity(&config); err != nil {
 		return err
 	}
@@ -166,21 +165,16 @@ func launch(tb testing.TB, a *trust.Authority, dir, name string, r role) process
 }
 
 // tunnels starts the tunnels of two clusters, and of a third one that is far from the second.
-func tunnels(tb testing.TB, a *trust.Authority, dir string, server, echo netip.AddrPort, protocol string, base int) way {
-	name, suffix := "protocol 2", ""
-	if protocol == proxy.Proto {
-		name, suffix = "protocol 1", "-1"
-	}
+func tunnels(tb testing.TB, a *trust.Authority, dir string, server, echo netip.AddrPort, base int) way {
 	at := func(host string, n int) string { return fmt.Sprint(host, ":", base+n) }
-	only, to := []string{protocol}, "east"+suffix
-	east := role{Port: at(here, 2), Forward: at(here, 9), Server: server, Echo: echo, Protocols: only}
-	near := role{Port: at(here, 3), Forward: at(here, 1), UDP: at(here, 1), Peers: []proxy.Peer{{Cluster: to, Addr: east.Port}}, Protocols: only}
-	distant := role{Port: at(here, 4), Forward: at(here, 5), UDP: at(here, 5), Peers: []proxy.Peer{{Cluster: to, Addr: at(there, 2)}}, Protocols: only}
+	east := role{Port: at(here, 2), Forward: at(here, 9), Server: server, Echo: echo}
+	near := role{Port: at(here, 3), Forward: at(here, 1), UDP: at(here, 1), Peers: []proxy.Peer{{Cluster: "east", Addr: east.Port}}}
+	distant := role{Port: at(here, 4), Forward: at(here, 5), UDP: at(here, 5), Peers: []proxy.Peer{{Cluster: "east", Addr: at(there, 2)}}}
 	for _, r := range []*role{&east, &near, &distant} {
 		r.Pods, r.Log = 1, true
 	}
-	launch(tb, a, dir, "distant"+suffix, distant)
-	return way{name, near.Forward, distant.Forward, near.UDP, distant.UDP, 1, []process{launch(tb, a, dir, "west"+suffix, near), launch(tb, a, dir, to, east)}}
+	launch(tb, a, dir, "distant", distant)
+	return way{"tunnel", near.Forward, distant.Forward, near.UDP, distant.UDP, 1, []process{launch(tb, a, dir, "west", near), launch(tb, a, dir, "east", east)}}
 }
 
 func issue(tb testing.TB, a *trust.Authority, dir, cluster string) trust.Files {

@@ -64,9 +64,9 @@ func startRelayed(tb testing.TB, server netip.AddrPort, base int) way {
 	return w
 }
 
-// compareRelayed prints the rows for a relay. Their column "protocol 2" is through the relay, and "direct" is the tunnel without it.
+// compareRelayed prints the rows for a relay. Their column "tunnel" is through the relay, and "direct" is the tunnel without it.
 func compareRelayed(tb testing.TB, table io.Writer, unrelayed, relayed way) {
-	throughput, firstByte := make([][]float64, 4), make([][]float64, 4)
+	throughput, firstByte := make([][]float64, 3), make([][]float64, 3)
 	for range *rounds {
 		for i, w := range []way{unrelayed, relayed} {
 			bytes, took := download(tb, w.near, *turn)
