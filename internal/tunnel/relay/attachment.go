@@ -21,8 +21,6 @@ type attachment struct {
 	caller *caller // the connection
 	began  time.Time
 	ended  context.Context // ends with the attachment
-	// isQuiet means that the Pod needs few pings. An older release needs a ping each second.
-	isQuiet bool
 
 	// The inputs of writeSignals.
 	tokens       chan []byte   // each asks for a dial-back
@@ -31,7 +29,7 @@ type attachment struct {
 	// The results of readPongs.
 	lastPong atomic.Int64 // a time.Duration since began
 	rtt      atomic.Int64 // a time.Duration
-	// incarnation tells the cluster from others of its name. It is nil until the tunnel sends it, which an older release never does.
+	// incarnation tells the cluster from others of its name. It is nil until the tunnel sends it.
 	incarnation atomic.Pointer[discovery.Incarnation]
 }
 
@@ -52,7 +50,7 @@ func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
 	ctx, cancel := context.WithCancel(s.leaving)
 	defer cancel()
 	a := &attachment{
-		caller: c, began: time.Now(), ended: ctx, isQuiet: r.GetQuiet(),
+		caller: c, began: time.Now(), ended: ctx,
 		tokens: make(chan []byte), leaveNotices: make(chan struct{}, 1),
 	}
 	if !s.addAttachment(a) {
@@ -113,7 +111,7 @@ func (s *Server) attached(cluster string) []*attachment {
 
 // writeSignals sends a first ping at once, and then each signal as it becomes due, until a write fails or ctx ends.
 func (a *attachment) writeSignals(ctx context.Context) {
-	tick := time.NewTicker(pingIntervalFor(a.isQuiet))
+	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
 
 	signal := &wire.Signal{}
@@ -140,7 +138,7 @@ func (a *attachment) writeSignals(ctx context.Context) {
 // readPongs records pongs until one is overdue, or the tunnel floods the relay with more pongs than it has got pings.
 func (a *attachment) readPongs() {
 	// One ping is sent at the start, and one in each interval. Signals with DialBack or Leaving have Ping set too, but get no pong.
-	pingsSent := func() int64 { return int64(time.Since(a.began)/pingIntervalFor(a.isQuiet)) + 1 }
+	pingsSent := func() int64 { return int64(time.Since(a.began)/pingInterval) + 1 }
 	for pongs := int64(0); pongs <= pingsSent(); pongs++ {
 		pong := &wire.Signal{}
 		_ = a.caller.SetReadDeadline(time.Now().Add(a.pongTimeout(detachAfter)))
@@ -162,5 +160,5 @@ func (a *attachment) roundTrip() time.Duration { return time.Duration(a.rtt.Load
 
 // pongTimeout returns the longest time between two pongs, if a pong may be late by tolerance.
 func (a *attachment) pongTimeout(tolerance time.Duration) time.Duration {
-	return pingIntervalFor(a.isQuiet) + tolerance + 2*a.roundTrip()
+	return pingInterval + tolerance + 2*a.roundTrip()
 }

@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"crypto/tls"
 	"sync"
 	"time"
 
@@ -31,8 +32,8 @@ func (s *Server) serveCheck(ctx context.Context, c *caller, r *wire.Request) err
 // serveSharedChecks keeps a connection open for further checks, which a caller asks for by giving its first check an ID. The
 // responses repeat the IDs, and come in any order. Any other request ends the connection.
 func (s *Server) serveSharedChecks(ctx context.Context, c *caller, r *wire.Request) error {
-	// During a shutdown the load balancer may offer no other replica yet. So do not refuse, but respond without the ID, like
-	// an older relay that closes the connection after one check.
+	// During a shutdown the load balancer may offer no other replica yet. So do not refuse, but respond without the ID,
+	// and close the connection after this one check.
 	if s.leaving.Err() != nil {
 		r.CheckId = 0
 		return s.serveCheck(ctx, c, r)
@@ -112,4 +113,30 @@ func (s *Server) roundTripTo(ctx context.Context, c *caller, target string) (tim
 	}
 	_ = sibling.Close()
 	return fromMicros(sibling.response.GetRttMicros()), nil
+}
+
+// verifiedTunnel is the result of verifyTunnel: how long the dial took.
+type verifiedTunnel struct{ roundTrip time.Duration }
+
+// Close has nothing to close. dial.Race requires it of its results.
+func (*verifiedTunnel) Close() error { return nil }
+
+// verifyTunnel checks that the target's tunnel authenticates at an address, and closes the connection again.
+func (s *Server) verifyTunnel(ctx context.Context, target, address string) (*verifiedTunnel, error) {
+	began := time.Now()
+	raw, err := s.Dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	defer raw.Close()
+	const noServerName = ""
+	cfg := s.Identity.Client(requireTunnelOf(target), noServerName)
+	roundTrip := time.Since(began)
+
+	// Show no certificate, as in a health check.
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
+	if _, err := Secure(ctx, raw, address, cfg); err != nil {
+		return nil, err
+	}
+	return &verifiedTunnel{roundTrip: roundTrip}, nil
 }

@@ -130,7 +130,8 @@ func TestSlowCheckDelaysNoOther(t *testing.T) {
 	})
 }
 
-func TestChecksAtOlderRelay(t *testing.T) {
+// TestChecksWithoutSharedConnection: the relay repeats no ID, as a replica that is shutting down.
+func TestChecksWithoutSharedConnection(t *testing.T) {
 	f := newFixture(t, 0, DefaultLimits())
 	id := f.identity("hub")
 	address := inTurn(t, func(conn net.Conn) {

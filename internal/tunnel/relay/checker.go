@@ -95,8 +95,8 @@ type checkConn struct {
 	rtt      time.Duration // the round trip to the relay, from the last response
 }
 
-// isShared reports whether the relay accepts further checks on an opened connection. An older release declines that, and
-// so does a replica that is shutting down.
+// isShared reports whether the relay accepts further checks on an opened connection. A replica that is shutting down
+// declines that.
 func (c *checkConn) isShared() bool { return c.conn.response.GetCheckId() != 0 }
 
 // NewChecker makes a Checker. Run it while it is used.

@@ -51,12 +51,8 @@ func (c *Client) Watcher(ctx context.Context, via Hop) (net.Conn, error) {
 	return c.stream(ctx, via, &wire.Request{Operation: &wire.Request_Watcher{Watcher: true}})
 }
 
-// Check returns the round-trip time to a cluster through a relay, or why it cannot be reached. The cluster may be the relay itself.
-func (c *Client) Check(ctx context.Context, via Hop, cluster string) (time.Duration, error) {
-	return c.CheckAny(ctx, []Hop{via}, cluster)
-}
-
-// CheckAny is Check at the first of a relay's addresses that succeeds. Each call opens a connection, whereas a Checker keeps one.
+// CheckAny returns the round-trip time to a cluster through the first of a relay's addresses that succeeds, or why it cannot be
+// reached. The cluster may be the relay itself. Each call opens a connection, whereas a Checker keeps one.
 func (c *Client) CheckAny(ctx context.Context, hops []Hop, cluster string) (time.Duration, error) {
 	conn, err := c.requestAny(ctx, hops, &wire.Request{Operation: &wire.Request_Check{Check: cluster}})
 	if err != nil {
@@ -106,9 +102,6 @@ type acceptedConn struct {
 	response  *wire.Response
 }
 
-// errNoProtocol means that the other end does not offer Protocol.
-var errNoProtocol = errors.New("cannot relay")
-
 // refusal is a relay's negative response.
 type refusal struct{ relay, reason string }
 
@@ -138,7 +131,7 @@ func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accept
 	secured, err := Secure(ctx, records, via.Addr, c.tlsConfig(via))
 	if err != nil {
 		if strings.Contains(err.Error(), "no application protocol") { // crypto/tls does not export its alerts
-			err = fmt.Errorf("%s %w at %s: use its tunnel's port, and upgrade it if it is older", via.Relay, errNoProtocol, via.Addr)
+			err = fmt.Errorf("%s cannot relay at %s: use its tunnel's port", via.Relay, via.Addr)
 		}
 		return nil, err
 	}

@@ -3,7 +3,6 @@ package relay
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -175,60 +174,12 @@ func (s *Server) forwardToSiblings(ctx context.Context, c *caller, r *wire.Reque
 func (s *Server) connectPublic(ctx context.Context, target string, addrs []string) (net.Conn, error) {
 	client := Client{Identity: s.Identity, Dial: s.Dial}
 	conn, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (net.Conn, error) {
-		conn, err := client.stream(ctx, Hop{Relay: target, Addr: addrs[i]}, &wire.Request{Operation: &wire.Request_Link{Link: true}})
-		isOlderRelease := errors.As(err, new(refusal)) || errors.Is(err, errNoProtocol) // a current tunnel never refuses "link"
-		if isOlderRelease {
-			return s.connectOlder(ctx, target, addrs[i])
-		}
-		return conn, err
+		return client.stream(ctx, Hop{Relay: target, Addr: addrs[i]}, &wire.Request{Operation: &wire.Request_Link{Link: true}})
 	})
 	if err != nil {
 		return nil, s.logNotReached(target, err)
 	}
 	return conn, nil
-}
-
-// connectOlder connects to a tunnel that predates the request "link". Such a tunnel cannot carry the caller's bytes on the
-// connection on which it has authenticated. So connectOlder verifies one connection, and opens another to the same IP address and port.
-//
-// That is weaker: if the address has several servers behind it, the second connection may reach another one. Any target can claim
-// to be that old, so only the restrictions of Config.Dial protect such servers.
-func (s *Server) connectOlder(ctx context.Context, target, address string) (net.Conn, error) {
-	verified, err := s.verifyTunnel(ctx, target, address)
-	if err != nil {
-		return nil, err
-	}
-	s.Logger.Warn("relayed connections to this cluster are verified by address only: upgrade it", "cluster", target)
-	return s.Dial(ctx, verified.addr.String())
-}
-
-// verifiedTunnel is the result of verifyTunnel: where a tunnel has authenticated, and how long the dial took.
-type verifiedTunnel struct {
-	addr      net.Addr // the IP address and port
-	roundTrip time.Duration
-}
-
-// Close has nothing to close. dial.Race requires it of its results.
-func (*verifiedTunnel) Close() error { return nil }
-
-// verifyTunnel checks that the target's tunnel authenticates at an address, and closes the connection again.
-func (s *Server) verifyTunnel(ctx context.Context, target, address string) (*verifiedTunnel, error) {
-	began := time.Now()
-	raw, err := s.Dial(ctx, address)
-	if err != nil {
-		return nil, err
-	}
-	defer raw.Close()
-	const noServerName = ""
-	cfg := s.Identity.Client(requireTunnelOf(target), noServerName)
-	roundTrip := time.Since(began)
-
-	// Show no certificate, as in a health check.
-	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
-	if _, err := Secure(ctx, raw, address, cfg); err != nil {
-		return nil, err
-	}
-	return &verifiedTunnel{addr: raw.RemoteAddr(), roundTrip: roundTrip}, nil
 }
 
 // logNotReached logs the cause of a failed dial, and returns the error for the caller. That error omits the cause, which could

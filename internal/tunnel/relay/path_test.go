@@ -15,7 +15,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )
 
@@ -147,20 +146,6 @@ func TestIdleAttachment(t *testing.T) {
 		s.edge.Freeze(true)
 		time.Sleep(7100 * time.Millisecond)
 		require.Empty(t, s.servers[1].attached("edge"))
-	})
-}
-
-func TestOlderTunnelIsPingedEachSecond(t *testing.T) {
-	simulate(t, 0, func(t *testing.T, s *simulation) {
-		conn, err := s.client.request(t.Context(), s.hops[0], &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
-		require.NoError(t, err)
-		began := time.Now()
-		for range 21 {
-			signal := &wire.Signal{}
-			require.NoError(t, readMessage(conn.secured, signal))
-			require.NoError(t, writeMessage(conn.secured, signal))
-		}
-		require.Equal(t, 20*time.Second, time.Since(began))
 	})
 }
 

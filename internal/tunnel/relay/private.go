@@ -162,7 +162,8 @@ func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{
 
 	// Open starts further attempts while the earlier ones are late. They take the addresses in turn.
 	conn, err := Open(attached, func(ctx context.Context, i int) (*acceptedConn, error) {
-		request := &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true} // Quiet asks for fewer pings
+		// Without Quiet, a relay of c04442a2 pings each second, and does not announce its shutdown.
+		request := &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true}
 		return p.Client.request(ctx, hops[i%len(hops)], request)
 	})
 	if err != nil {
@@ -186,7 +187,7 @@ func (p *Private) serveSignals(ctx context.Context, conn *acceptedConn, trustCha
 	for {
 		// The relay counts as lost if its next ping is late by detachAfter and two round trips.
 		signal := &wire.Signal{}
-		_ = conn.SetDeadline(time.Now().Add(pingIntervalFor(conn.response.GetQuiet()) + detachAfter + 2*conn.roundTrip))
+		_ = conn.SetDeadline(time.Now().Add(pingInterval + detachAfter + 2*conn.roundTrip))
 		err := readMessage(conn.secured, signal)
 		isPing := signal.GetDialBack() == nil && !signal.GetLeaving()
 		if err == nil && isPing {
@@ -262,7 +263,7 @@ func (p *Private) awaitReplacement(ctx context.Context, relay string, known disc
 		if current.Contradicts(known) {
 			return
 		}
-		known = cmp.Or(current, known) // the incarnation may have become known, or gained its field Instance in an upgrade
+		known = cmp.Or(current, known) // the incarnation, or its field Instance, may have become known
 	}
 }
 

@@ -51,22 +51,11 @@ const (
 
 	// pingInterval is how often the relay pings an attached tunnel. Load balancers close idle connections after as little as 10 s.
 	pingInterval = 5 * time.Second
-	// olderPingInterval applies instead if either end is an older release.
-	olderPingInterval = time.Second
 	// staleAfter, plus two round trips, is how late the reply to a ping may be. After that, the relay stops asking the Pod to dial back.
 	staleAfter = 2 * time.Second
 	// detachAfter, plus two round trips, is how late a ping or its reply may be. After that, the waiting end closes the attachment.
 	detachAfter = 5 * time.Second
 )
-
-// pingIntervalFor returns the ping interval of an attachment. An attachment is quiet if both ends have agreed on
-// pingInterval, which older releases do not know.
-func pingIntervalFor(isQuiet bool) time.Duration {
-	if isQuiet {
-		return pingInterval
-	}
-	return olderPingInterval
-}
 
 func fromMicros(n uint32) time.Duration { return time.Duration(n) * time.Microsecond }
 

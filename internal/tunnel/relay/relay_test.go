@@ -166,10 +166,10 @@ func TestReplicas(t *testing.T) {
 			requireEcho(t, conn)
 			require.NoError(t, conn.Close())
 
-			rtt, err := client.Check(t.Context(), hop, "edge")
+			rtt, err := client.CheckAny(t.Context(), []Hop{hop}, "edge")
 			require.NoError(t, err)
 			require.Positive(t, rtt)
-			_, err = client.Check(t.Context(), hop, "other")
+			_, err = client.CheckAny(t.Context(), []Hop{hop}, "other")
 			require.EqualError(t, err, "hub: the tunnel of other is not attached, or does not answer")
 		}
 		for i, s := range f.servers { // only the attachment stays
@@ -215,6 +215,26 @@ func TestRelayRevokedWhileAttaching(t *testing.T) {
 	err := edge.attach(ctx, f.replicas, nil)
 	require.ErrorContains(t, err, "revoked")
 	require.NoError(t, ctx.Err(), "the attachment has lasted until the timeout")
+}
+
+// TestBothEndsSendQuiet: without that flag, c04442a2 pings each second as a relay, and expects that as a private cluster.
+func TestBothEndsSendQuiet(t *testing.T) {
+	f := newFixture(t, 1, DefaultLimits())
+	hub, requests := f.identity("hub"), make(chan *wire.Request, 1)
+	recorder := inTurn(t, func(conn net.Conn) {
+		r := &wire.Request{}
+		_ = readMessage(tls.Server(conn, hub.Server(nil, Protocol)), r)
+		requests <- r
+	})
+	edge := &Private{Client: f.client("edge")}
+	require.Error(t, edge.attach(t.Context(), []Hop{{Relay: "hub", Addr: recorder}}, nil))
+	request := <-requests
+	require.True(t, request.GetQuiet())
+
+	conn, err := edge.Client.request(t.Context(), f.replicas[0], request)
+	require.NoError(t, err)
+	defer conn.Close()
+	require.True(t, conn.response.GetQuiet())
 }
 
 func TestAnnounceLeave(t *testing.T) {
@@ -346,28 +366,23 @@ func TestVerifiedConnectionIsUsed(t *testing.T) {
 	require.EqualError(t, err, "hub: the tunnel of liar does not answer")
 }
 
-// TestOlderTunnels are still reached, if the address passes the verification.
-func TestOlderTunnels(t *testing.T) {
+// TestTargetMustAcceptLink: a target authenticates, but takes no link on that connection. The address is not dialled again,
+// because another server may answer there.
+func TestTargetMustAcceptLink(t *testing.T) {
 	f := newFixture(t, 1, DefaultLimits())
-	id := f.identity("old")
+	id := f.identity("liar")
 	for name, serve := range map[string]func(net.Conn){
 		"without relays": func(conn net.Conn) { _ = tls.Server(conn, id.Server(nil, "isthmus-tunnel/1")).Handshake() },
 		"without link": func(conn net.Conn) {
 			if secured := tls.Server(conn, id.Server(nil, Protocol)); readMessage(secured, &wire.Request{}) == nil {
-				_ = writeMessage(secured, &wire.Response{Refusal: "old is not a relay"})
+				_ = writeMessage(secured, &wire.Response{Refusal: "liar is not a relay"})
 			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f.public.Store("old", inTurn(t, serve, serve, echo))
-			conn, err := f.client("edge").Connect(t.Context(), f.replicas[0], "old")
-			require.NoError(t, err)
-			defer conn.Close()
-			requireEcho(t, conn)
-
-			f.public.Store("old", inTurn(t, serve, echo))
-			_, err = f.client("edge").Connect(t.Context(), f.replicas[0], "old")
-			require.Error(t, err)
+			f.public.Store("liar", inTurn(t, serve, serve, echo)) // a verification on a second connection would pass
+			_, err := f.client("edge").Connect(t.Context(), f.replicas[0], "liar")
+			require.EqualError(t, err, "hub: the tunnel of liar does not answer")
 		})
 	}
 }
@@ -420,7 +435,7 @@ func TestProxy(t *testing.T) {
 	} {
 		t.Run(tt.want, func(t *testing.T) {
 			client := &Client{Identity: f.identity("edge"), Dial: tt.proxy.Dial}
-			_, err := client.Check(t.Context(), Hop{Relay: "hub", Addr: tt.address}, "hub")
+			_, err := client.CheckAny(t.Context(), []Hop{{Relay: "hub", Addr: tt.address}}, "hub")
 			if tt.want == "" {
 				require.NoError(t, err)
 				return

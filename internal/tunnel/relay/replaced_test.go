@@ -86,7 +86,7 @@ func TestReplacedRelay(t *testing.T) {
 	}
 
 	atOldAddress := Hop{Relay: "hub", Addr: f.replicas[0].Addr, Incarnation: table.get("hub")}
-	_, err := f.client("cloud").Check(t.Context(), atOldAddress, "hub")
+	_, err := f.client("cloud").CheckAny(t.Context(), []Hop{atOldAddress}, "hub")
 	require.ErrorContains(t, err, "another cluster of this name answers")
 }
 

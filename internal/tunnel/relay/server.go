@@ -174,7 +174,7 @@ func (s *Server) AnnounceLeave(ctx context.Context) {
 		requests.Go(func() {
 			sibling := Hop{Relay: s.cluster, Addr: addr}
 			conn, err := s.client.request(ctx, sibling, &wire.Request{Operation: &wire.Request_Leave{Leave: true}})
-			if err != nil { // it may be leaving too, or be an older release
+			if err != nil { // it may be leaving too
 				s.Logger.Info("shutdown not announced to sibling", "sibling", addr, "error", err)
 				return
 			}
@@ -189,9 +189,7 @@ func (s *Server) signalLeaving() {
 	defer s.mu.Unlock()
 	for _, attachments := range s.attachments {
 		for _, a := range attachments {
-			if a.isQuiet { // an older release would answer the notice like a ping, and readPongs would take that for a flood
-				wake.Notify(a.leaveNotices)
-			}
+			wake.Notify(a.leaveNotices)
 		}
 	}
 }

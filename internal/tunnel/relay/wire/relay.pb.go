@@ -40,7 +40,7 @@ type Request struct {
 	Caller string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Of a check, if not 0: further checks follow on this connection, without waiting for responses.
 	CheckId uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
-	// Of attach: the caller can wait 5 s for a ping, and sends no other Signal back.
+	// Set with attach. Without it, a relay of c04442a2 pings each second, and sends no Signal.leaving.
 	Quiet bool `protobuf:"varint,9,opt,name=quiet,proto3" json:"quiet,omitempty"`
 	// Those in the caller's record of the relay. Another cluster of that name refuses all but watcher. Empty: unknown.
 	RelayUid      string `protobuf:"bytes,11,opt,name=relay_uid,json=relayUid,proto3" json:"relay_uid,omitempty"`
@@ -234,9 +234,9 @@ type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"`                          // empty: accepted
 	RttMicros     uint32                 `protobuf:"varint,2,opt,name=rtt_micros,json=rttMicros,proto3" json:"rtt_micros,omitempty"`    // of a check: between the relay and the cluster
-	CheckId       uint32                 `protobuf:"varint,3,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`          // that of the request. An older relay sends none, and closes the connection
+	CheckId       uint32                 `protobuf:"varint,3,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`          // that of the request. A replica that is shutting down sends none, and closes the connection
 	WorkMicros    uint32                 `protobuf:"varint,4,opt,name=work_micros,json=workMicros,proto3" json:"work_micros,omitempty"` // of a check: from the request to the response
-	Quiet         bool                   `protobuf:"varint,5,opt,name=quiet,proto3" json:"quiet,omitempty"`                             // of attach: pings come every 5 s instead of every second
+	Quiet         bool                   `protobuf:"varint,5,opt,name=quiet,proto3" json:"quiet,omitempty"`                             // that of the request. Without it, c04442a2 expects a ping each second
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,7 +311,7 @@ type Signal struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	DialBack []byte                 `protobuf:"bytes,1,opt,name=dial_back,json=dialBack,proto3" json:"dial_back,omitempty"` // a token: connect to the relay again, and answer with it
 	Ping     int64                  `protobuf:"varint,2,opt,name=ping,proto3" json:"ping,omitempty"`
-	Leaving  bool                   `protobuf:"varint,3,opt,name=leaving,proto3" json:"leaving,omitempty"` // a replica of the relay is shutting down: replace the links through the relay. Only after Request.quiet
+	Leaving  bool                   `protobuf:"varint,3,opt,name=leaving,proto3" json:"leaving,omitempty"` // a replica of the relay is shutting down: replace the links through the relay
 	// In the first ping that goes back, and after a change: those in the private cluster's own record.
 	Uid           string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
 	Instance      string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
