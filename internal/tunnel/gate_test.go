@@ -195,6 +195,4 @@ func TestSubsetHasOnlyItsOwnServers(t *testing.T) {
 		_, err = g.Servers("west", proxy.Target{Service: "web.shop", Subset: subset, Port: 80})
 		require.Error(t, err, subset)
 	}
-	_, err = g.Servers("west", proxy.Target{Service: "web.shop", Member: "-", Port: 80})
-	require.Error(t, err, "that is what an older tunnel reads in a request for a subset")
 }

@@ -26,7 +26,7 @@ type Target struct {
 	Service string // NAME.NAMESPACE
 	Cluster string // the only cluster that may serve the connection, "" for any; not sent to the remote end
 	Member  string // the host name of one Pod of a headless service, "" for any
-	Subset  string // a named group of the service's Pods, "" for all; if it is set, Member is not sent
+	Subset  string // a named group of the service's Pods, "" for all; if it is set, Member is ignored
 	Port    uint16
 	UDP     bool
 	// WithLocal makes the local cluster a candidate like any other, instead of the last resort. It is not sent.
@@ -114,19 +114,12 @@ func (r Response) refusesCluster() bool {
 	return r.Status == Refused && !r.Checked && clusterRefusal.MatchString(r.Reason)
 }
 
-// noMember is an invalid host name, which is sent as the member along with a subset. An older tunnel ignores the subset, and
-// would choose any Pod. With noMember, that tunnel finds no such Pod, and refuses the request instead.
-const noMember = "-"
-
 // Frame encodes the request.
 func (r Request) Frame() []byte {
 	w := &wire.Request{
-		Service: r.Service, Member: r.Member, Port: uint32(r.Port), Udp: r.UDP,
+		Service: r.Service, Member: r.Member, Subset: r.Subset, Port: uint32(r.Port), Udp: r.UDP,
 		LastResort: r.LastResort, Drain: r.Drain, Probe: r.Probe, Check: r.Check,
 		Client: formatAddr(r.Client), Server: formatAddr(r.Server),
-	}
-	if r.Subset != "" {
-		w.Subset, w.Member = r.Subset, noMember
 	}
 
 	if r.Trace != nil {
@@ -158,7 +151,7 @@ func ParseRequest(b []byte) (Request, error) {
 		LastResort: w.LastResort, Probe: w.Probe, Check: w.Check, Server: parseAddr(w.Server),
 	}
 	if w.Subset != "" {
-		r.Subset, r.Member = w.Subset, "" // the member was noMember
+		r.Subset, r.Member = w.Subset, "" // c04442a2 sends the member "-" with each subset
 	}
 
 	client := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}

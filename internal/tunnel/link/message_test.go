@@ -10,7 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
-// TestWireFormat pins the bytes that released peers read and write.
+// TestWireFormat pins the bytes that c04442a2 reads and writes.
 func TestWireFormat(t *testing.T) {
 	require.Equal(t, "isthmus-tunnel/2", Protocol)
 	require.Equal(t, [][]byte{{0, 0}, {0xff, 0xfe}, {0xff, 0xff}}, [][]byte{endFrame, resetFrame, make(Chunk, HeaderSize).Frame()})
@@ -32,11 +32,13 @@ func TestWireFormat(t *testing.T) {
 	server := netip.MustParseAddrPort("10.0.0.2:80")
 	require.Equal(t, targetBytes+"\x7a\x0b10.0.0.2:80", string(Request{Target: target, Server: server}.Frame()[HeaderSize:]))
 	subset := Target{Service: "db.shop", Subset: "v2", Port: 80}
-	const subsetBytes = "\x0a\x07db.shop" + "\x12\x01-" + "\x18\x50" + "\x82\x01\x02v2" // older tunnels know no member "-"
-	require.Equal(t, subsetBytes, string(Request{Target: subset}.Frame()[HeaderSize:]))
-	got, err = ParseRequest([]byte(subsetBytes))
-	require.NoError(t, err)
-	require.Equal(t, subset, got.Target)
+	const serviceBytes, subsetBytes = "\x0a\x07db.shop", "\x18\x50" + "\x82\x01\x02v2"
+	require.Equal(t, serviceBytes+subsetBytes, string(Request{Target: subset}.Frame()[HeaderSize:]))
+	for _, memberBytes := range []string{"", "\x12\x01-"} { // c04442a2 sends the member "-"
+		got, err = ParseRequest([]byte(serviceBytes + memberBytes + subsetBytes))
+		require.NoError(t, err)
+		require.Equal(t, subset, got.Target)
+	}
 
 	for encoded, want := range map[string]Response{
 		"\x08\x01":                    {Status: Accepted},

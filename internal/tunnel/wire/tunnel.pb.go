@@ -48,7 +48,7 @@ type Request struct {
 	Check          bool   `protobuf:"varint,14,opt,name=check,proto3" json:"check,omitempty"`              // with probe: also run the health check that the service's owner has set for the port, if there is one
 	// Address and port of the server to try first, from the service's record. It is ignored unless the service has that server now.
 	Server string `protobuf:"bytes,15,opt,name=server,proto3" json:"server,omitempty"`
-	// Only servers of this subset may accept. member is then "-", so that a version that knows no subsets refuses.
+	// Only servers of this subset may accept. member is then ignored: c04442a2 sends "-".
 	Subset        string `protobuf:"bytes,16,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
