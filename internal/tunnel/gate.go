@@ -89,6 +89,8 @@ func (g gate) Admit(cluster string) error {
 	return nil
 }
 
+// checkMember refuses a cluster that is retired, or has not joined. Keep the beginning of both errors: remote tunnels match it
+// (clusterRefusal in package link).
 func checkMember(members Members, cluster string) error {
 	if err := checkNotRetired(members, cluster); err != nil {
 		return err

@@ -186,7 +186,7 @@ func listenAddr(p discovery.VirtualPort, virtualIPs []netip.Addr) (string, bool)
 		return netip.AddrPortFrom(virtualIPs[i], p.At).String(), true
 	}
 
-	// In Kubernetes they differ, in all releases. kube-proxy translates the port, and the tunnel listens on all addresses of its Pod.
+	// In Kubernetes they differ. kube-proxy translates the port, and the tunnel listens on all addresses of its Pod.
 	if p.At != p.Port && p.At != 0 {
 		return ":" + strconv.Itoa(int(p.At)), true
 	}

@@ -29,7 +29,7 @@ import (
 //
 // If no sibling is better, the Pod becomes ready despite such a defect, because local services need it. Readiness is final.
 
-// partialHeader is set on /healthz while the table lacks clusters. An older release never sets it, and counts as complete.
+// partialHeader is set on /healthz while the table lacks clusters.
 const partialHeader = "Isthmus-Table-Partial"
 
 // siblingsTimeout bounds one comparison with all siblings, and is within the 5 s of the readiness probe. Tests raise it, because

@@ -198,13 +198,15 @@ func TestReportOfFrozenPodTimesOut(t *testing.T) {
 	require.NotErrorIs(t, err, report.ErrRefused)
 }
 
-// TestReportsOfOlderTunnel: its HTTP port has no TLS.
-func TestReportsOfOlderTunnel(t *testing.T) {
+// TestUnrestrictedReportsNeedNoTLS: the client has a certificate, but tries plain HTTP first.
+func TestUnrestrictedReportsNeedNoTLS(t *testing.T) {
 	t.Parallel()
 	east := watchertest.New(t).Add("east")
-	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `[{"service":"db.shop"}]`) }))
-	defer older.Close()
-	pod := netip.MustParseAddrPort(older.Listener.Addr().String())
+	plain := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `[{"service":"db.shop"}]`)
+	}))
+	defer plain.Close()
+	pod := netip.MustParseAddrPort(plain.Listener.Addr().String())
 	got, err := report.NewClient(east.Identity(trust.Watcher), wait.Timeout).Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.Equal(t, []report.Traffic{{Service: "db.shop"}}, got)

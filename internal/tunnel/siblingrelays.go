@@ -17,8 +17,7 @@ import (
 // the new Pod does not reach (ready.go). This file reads those attachments from the siblings' metrics.
 
 const (
-	// attachedMetric shows to which relays a tunnel is attached. Unlike a new header, older releases have it too, so the comparison
-	// also works during an upgrade.
+	// attachedMetric shows to which relays a tunnel is attached. Keep its name: a sibling of c04442a2 reads and serves it.
 	attachedMetric = "isthmus_relay_attached"
 	// maxMetricsBytes is how much of a sibling's /metrics is read. attachedMetric comes far earlier: metrics are sorted by name,
 	// and those with many series begin with isthmus_tunnel.

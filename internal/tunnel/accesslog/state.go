@@ -11,7 +11,7 @@ const (
 	Closed             // the client and the server have closed it, after all bytes had arrived
 	ClientReset        // the client has reset it
 	ServerReset        // the server has reset it
-	Reset              // one of them has reset it: the tunnel's protocol does not tell which
+	Reset              // it was reset, and no more specific cause was noted
 	LinkLost           // the link between the two tunnels was lost
 	Unresponsive       // its server or cluster stopped answering, and the client had an alternative
 	Idle               // it was idle for too long

@@ -105,11 +105,12 @@ const (
 	Draining Status = 3 // the process ends or has a new certificate: another link may work
 )
 
-// clusterRefusal matches the reasons with which tunnels of earlier releases refuse a whole cluster. They send no flag for that.
+// clusterRefusal matches the reasons with which a tunnel refuses a whole cluster on a stream. It sends no flag for that, so
+// these texts of internal/tunnel/gate.go are part of the protocol, and c04442a2 matches them too.
 var clusterRefusal = regexp.MustCompile(`^cluster \S+ (was retired|has not joined the clusterset)`)
 
-// refusesCluster reports whether the remote tunnel would refuse every request of the local cluster. In protocol 2, only
-// older releases send such a refusal on a stream. Newer ones drain the link.
+// refusesCluster reports whether the remote tunnel would refuse every request of the local cluster. A tunnel usually drains
+// such a link instead, but the membership may end while it serves a request.
 func (r Response) refusesCluster() bool {
 	return r.Status == Refused && !r.Checked && clusterRefusal.MatchString(r.Reason)
 }

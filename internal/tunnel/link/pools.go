@@ -81,8 +81,8 @@ func (p *Pool) serves(incarnation discovery.Incarnation) bool {
 	return !isClusterGone && !p.incarnation.Contradicts(incarnation)
 }
 
-// learn stores an incarnation if the pool has no Instance yet. Older releases publish none. When an upgrade adds one, the
-// pool keeps it, to notice a later replacement. The caller holds the pool's lock.
+// learn stores an incarnation if the pool has no Instance yet. Stored data: a record of an earlier build may have none.
+// When a current record adds one, the pool keeps it, to notice a later replacement. The caller holds the pool's lock.
 func (p *Pool) learn(incarnation discovery.Incarnation) {
 	if p.incarnation.Instance == "" {
 		p.incarnation = incarnation

@@ -49,7 +49,7 @@ func dialHolder(holder *atomic.Pointer[cluster]) func(*proxy.Config) {
 	}
 }
 
-// TestRefusingTunnelIsLeft: an older release keeps its links, and refuses each stream.
+// TestRefusingTunnelIsLeft: a tunnel refuses the whole cluster on a stream, without draining the link.
 func TestRefusingTunnelIsLeft(t *testing.T) {
 	for name, reason := range map[string]string{
 		"retired":   "cluster east was retired: run `isthmus retire east --undo` to let it rejoin",
@@ -137,7 +137,8 @@ func TestFlowMovesToSuccessor(t *testing.T) {
 	}
 }
 
-func TestUpgradeKeepsPooledStreams(t *testing.T) {
+// TestLearnedInstanceKeepsPooledStreams: that is no replacement. Stored data: a record of an earlier build has no instance.
+func TestLearnedInstanceKeepsPooledStreams(t *testing.T) {
 	a := authority(t)
 	east := start(t, a, "east", server(t, says("east")))
 	east.peer.Incarnation.UID = "git"

@@ -76,8 +76,8 @@ func (s *Stream) isDestinationCurrent() bool {
 
 // isClusterReplaced reports whether the name of the stream's cluster has passed to another cluster.
 //
-// Older releases publish only a UID, which a rebuilt cluster may keep. So if the cluster ran such a release when the stream
-// was opened, its replacement can go unnoticed here. The stream is then only given up when its link drains.
+// Stored data: a record of an earlier build may have only a UID, which a rebuilt cluster may keep. If the stream was opened
+// by such a record, a replacement can go unnoticed here. The stream is then only given up when its link drains.
 func (s *Stream) isClusterReplaced() bool {
 	if s.incarnation == (discovery.Incarnation{}) {
 		return false

@@ -465,7 +465,8 @@ func TestInvalidRequest(t *testing.T) {
 func TestUnsupportedProtocol(t *testing.T) {
 	const unsupported, alert = "isthmus-tunnel/1", "no application protocol"
 	a, registry := authority(t), prometheus.NewRegistry()
-	north, west := start(t, a, "north", server(t, says("north"))), start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = registry })
+	north := start(t, a, "north", server(t, says("north")))
+	west := start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = registry })
 	_, east := issue(t, a, "east", trust.Tunnel)
 
 	_, err := tls.Dial("tcp", west.peer.Addr, east.Client(nil, "", unsupported))

@@ -78,7 +78,7 @@ func (c Client) Probe(ctx context.Context, pods []netip.AddrPort, probes []Probe
 			return results, nil
 		}
 	}
-	return nil, fmt.Errorf("no Pod of the tunnel runs probes, perhaps because it is older than the watcher: %w", err)
+	return nil, fmt.Errorf("no Pod of the tunnel has run the probes: %w", err)
 }
 
 // Gather fetches the rows of all Pods at once. It returns them, and the errors of the Pods that gave none, by address.
@@ -102,8 +102,8 @@ func (r Route[Row]) Gather(ctx context.Context, c Client, pods []netip.AddrPort)
 	return byPod, failed
 }
 
-// fetchRows tries plain HTTP first: tunnels of older releases have no TLS on this port, and a Pod's setting can differ from the
-// watcher's during a rollout.
+// fetchRows tries plain HTTP first: a Pod without security.restrictReports serves it, even if it would reject the
+// watcher's certificate. A Pod's setting can differ from the watcher's during a rollout.
 func fetchRows[Row any](ctx context.Context, c Client, pod netip.AddrPort, path string) ([]Row, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.timeout, reportTimeout))
 	defer cancel()

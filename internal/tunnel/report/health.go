@@ -16,7 +16,7 @@ const AgeHeader = "Isthmus-Table-Age"
 var healthClient = &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 4 << 10}
 
 // TableAges returns for how long each of the tunnel's Pods has had no update from the leading watcher. It omits those that do not
-// respond, and those of older releases.
+// respond with an age.
 func TableAges(ctx context.Context, pods []netip.AddrPort) map[netip.AddrPort]time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

@@ -1,7 +1,7 @@
 // Package report has what a tunnel process tells its watchers, and the client that fetches it from a Pod.
 //
 // It does not know how the tunnel finds these facts, or what follows from them. internal/tunnel serves them, and
-// internal/status/collector reads them. Pods of older releases lack some of the reports, so the routes and fields never change.
+// internal/status/collector reads them. Keep the routes and fields: watchers and Pods of c04442a2 use them during an upgrade.
 package report
 
 import (

@@ -188,7 +188,8 @@ func (t *Traffic) Add(more Traffic) {
 	}
 }
 
-// Failures returns Failed without the denied connections, which are no error of the service. Older releases have no Unserved.
+// Failures returns Failed without the denied connections, which are no error of the service. Denied may also
+// count connections that are not among Failed, so Unserved is the lower bound.
 func (t *Traffic) Failures() uint64 { return max(t.Unserved, t.Failed-min(t.Denied, t.Failed)) }
 
 // MarkClosing says that what is open will be reset at a time.

@@ -59,7 +59,7 @@ type Config struct {
 	Delay time.Duration
 	// Layer4 routes connections instead of requests.
 	Layer4 bool
-	// ClusterIP makes the exporters dial that, and list no Pods, as older releases do.
+	// ClusterIP makes the exporters dial that, and list no Pods.
 	ClusterIP bool
 	// Affine keeps each client on one server.
 	Affine bool

@@ -174,7 +174,8 @@ func tunnels(tb testing.TB, a *trust.Authority, dir string, server, echo netip.A
 		r.Pods, r.Log = 1, true
 	}
 	launch(tb, a, dir, "distant", distant)
-	return way{"tunnel", near.Forward, distant.Forward, near.UDP, distant.UDP, 1, []process{launch(tb, a, dir, "west", near), launch(tb, a, dir, "east", east)}}
+	processes := []process{launch(tb, a, dir, "west", near), launch(tb, a, dir, "east", east)}
+	return way{"tunnel", near.Forward, distant.Forward, near.UDP, distant.UDP, 1, processes}
 }
 
 func issue(tb testing.TB, a *trust.Authority, dir, cluster string) trust.Files {

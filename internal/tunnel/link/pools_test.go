@@ -8,13 +8,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-func TestUpgradeKeepsPool(t *testing.T) {
+// TestPoolLearnsInstance: an instance that becomes known is no replacement. Stored data: a record of an earlier build has none.
+func TestPoolLearnsInstance(t *testing.T) {
 	current := discovery.Incarnation{UID: "git"}
 	set := NewSet(Config{IncarnationOf: func(string) discovery.Incarnation { return current }})
 	pool := func() *Pool { return set.PoolOf([]Peer{{Cluster: "east", Incarnation: current}}) }
 	first := pool()
 
-	for _, instance := range []string{"blue", ""} { // an upgrade, and its rollback
+	for _, instance := range []string{"blue", ""} {
 		current.Instance = instance
 		set.Maintain()
 		require.Same(t, first, pool())
