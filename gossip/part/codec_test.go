@@ -96,24 +96,16 @@ func TestRecordsOfALaterVersion(t *testing.T) {
 	require.Len(t, got.Features, 1)
 }
 
-// TestDrainedService: clusters of the first release, which read no other fields than these, see no endpoints.
-func TestDrainedService(t *testing.T) {
-	s := &discovery.Service{
-		Namespace: "production", Name: "user", Kind: discovery.KindClusterIP,
-		Counts: []discovery.ZoneCount{{Zone: "a", Ready: 2, Total: 3}, {Zone: "b", Ready: 1, Total: 1}},
-	}
-	plain, err := EncodeService(s)
+// TestDrainedCounts reads a record of c04442a2 in which a drained service has its endpoints in drained_counts.
+func TestDrainedCounts(t *testing.T) {
+	record, err := proto.Marshal(&wire.Service{
+		Namespace: "production", Name: "user", Kind: 1, Drained: true, DrainedCounts: []*wire.ZoneCount{{Zone: "a", Ready: 2, Total: 3}},
+	})
 	require.NoError(t, err)
-	hidden, err := HideEndpoints(plain)
+
+	got, err := DecodeService("user.production", record)
 	require.NoError(t, err)
-	w := &wire.Service{}
-	require.NoError(t, proto.Unmarshal(hidden, w))
-	require.Empty(t, w.Counts)
-	got, err := DecodeService("user.production", hidden)
-	require.NoError(t, err)
-	require.Equal(t, s, got)
-	_, err = HideEndpoints([]byte("nonsense"))
-	require.Error(t, err)
+	require.Equal(t, []discovery.ZoneCount{{Zone: "a", Ready: 2, Total: 3}}, got.Counts)
 }
 
 func TestMaxRequests(t *testing.T) {

@@ -107,18 +107,6 @@ func encodeClients(s *discovery.Service) (clusters, rules []string) {
 	return clusters, s.Clients
 }
 
-// HideEndpoints rewrites the record of a drained service for Isthmus's first release, which ignores the Drained flag. It
-// moves the endpoint counts to a newer field. A cluster with that release then sees no endpoints, and sends no clients.
-// [DecodeService] returns the same service as before.
-func HideEndpoints(value []byte) ([]byte, error) {
-	w := &wire.Service{}
-	if err := proto.Unmarshal(value, w); err != nil {
-		return nil, fmt.Errorf("service record: %w", err)
-	}
-	w.DrainedCounts, w.Counts = w.Counts, nil
-	return deterministic.Marshal(w)
-}
-
 // DecodeService decodes and validates a service's record. The record must be about the service that its key names.
 func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) {
 	w := &wire.Service{}
@@ -182,7 +170,8 @@ func (d *decoder) service(w *wire.Service) *discovery.Service {
 	}
 	s.Pods = d.pods(w.Pods)
 
-	// Undo what was encoded for older releases: see tunnelSet and HideEndpoints.
+	// Stored data: builds up to c04442a2 name the placeholder set "isthmus-tunnel" for a service behind the tunnel, and may
+	// move the counts of a drained service to drained_counts. c04442a2 also sends both.
 	if s.Tunnel {
 		s.GatewaySet, s.Gateways = "", nil
 	}

@@ -76,10 +76,6 @@ func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts, di
 // Update applies a source's update without blocking. An invalid service is logged and left out.
 func (p *Publisher) Update(u discovery.Update) { p.publisher.Update(u) }
 
-// HideEndpoints replaces the list of drained services. Their records hide the endpoints from remote clusters whose release
-// does not support draining. Later releases still see the endpoints: see [part.HideEndpoints].
-func (p *Publisher) HideEndpoints(services []discovery.Key) { p.publisher.HideEndpoints(services) }
-
 // Run sends heartbeats until ctx ends, but only while the latest version is one that this watcher has published. While another
 // cluster has the local cluster's name, Run also checks that cluster with Config.DialGateway.
 func (p *Publisher) Run(ctx context.Context) error { return p.publisher.Run(ctx) }

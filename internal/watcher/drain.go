@@ -71,8 +71,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 		}
 
 		w.setDrainState(state)
-		markPolled()                                  // the source waits for this, so that the cluster's first record has the flag
-		w.publisher.HideEndpoints(w.servicesToHide()) // for older remote clusters, which ignore the flag
+		markPolled() // the source waits for this, so that the cluster's first record has the flag
 
 		if !wake.Wait(ctx, ticker) {
 			return nil

@@ -528,8 +528,7 @@ type Service struct {
 	ExportedAt     int64                  `protobuf:"varint,13,opt,name=exported_at,json=exportedAt,proto3" json:"exported_at,omitempty"` // Unix seconds
 	Imported       *Imported              `protobuf:"bytes,14,opt,name=imported,proto3" json:"imported,omitempty"`
 	Drained        bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"` // as Cluster.drained, for this service alone
-	// The endpoints of a drained service, if a cluster of the first release must not send
-	// clients there. It reads none in counts.
+	// Replaces counts, if present. Stored data: builds up to c04442a2 may write it for a drained service.
 	DrainedCounts []*ZoneCount `protobuf:"bytes,16,rep,name=drained_counts,json=drainedCounts,proto3" json:"drained_counts,omitempty"`
 	// Other clusters reach it through the cluster's tunnel, and in no other way. So it has no gateways.
 	Tunnel bool `protobuf:"varint,17,opt,name=tunnel,proto3" json:"tunnel,omitempty"`

@@ -55,8 +55,8 @@ func (p *Publisher) diffLocked(current *part.Part, keys map[string]bool) differe
 			continue
 		}
 
-		if value, isDesired := p.desiredValueLocked(key); isDesired && !p.plan.Omitted[key] {
-			added := part.Item{Key: key, Value: value}
+		if r, isDesired := p.desired[key]; isDesired && !p.plan.Omitted[key] {
+			added := part.Item{Key: key, Value: r.value}
 			d.changed = append(d.changed, added)
 			d.usage = d.usage.Plus(budget.Of(added))
 			d.addsRecord = true
@@ -85,7 +85,8 @@ func (p *Publisher) nextValueLocked(key string, oldValue []byte) ([]byte, bool) 
 	if held := p.heldValueLocked(key, oldValue); held != nil {
 		return held, true
 	}
-	return p.desiredValueLocked(key)
+	r, isDesired := p.desired[key]
+	return r.value, isDesired
 }
 
 // usageOf returns how much of the budget a part takes.

@@ -37,8 +37,7 @@ func (p *Publisher) candidatesLocked(current *part.Part) []budget.Record {
 	// The source's other records are new, or were omitted so far.
 	for key, r := range p.desired {
 		if !isPublished[key] {
-			value, _ := p.desiredValueLocked(key)
-			candidates = append(candidates, newCandidate(key, value, r))
+			candidates = append(candidates, newCandidate(key, r.value, r))
 		}
 	}
 

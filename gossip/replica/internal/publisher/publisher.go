@@ -81,7 +81,6 @@ type Publisher struct {
 	desired      map[string]record // the records that the source has now
 	pending      map[string]bool   // records that may differ from the published ones
 	urgent       bool              // a pending change waits only for urgentPublishInterval
-	hidden       map[string]bool   // drained services whose endpoints the first release must not see
 	plan         plan              // records that the budget omits in this term
 	serviceGuard guard
 	hostGuard    guard

@@ -17,7 +17,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
@@ -327,40 +326,6 @@ func TestUrgentChangesComeAtABoundedRate(t *testing.T) {
 		parttest.Pass(urgentPublishInterval)
 		require.Equal(t, 0, l.ready(fmt.Sprint("s", services-1)))
 		require.LessOrEqual(t, len(l.sent)-before, services/10+2)
-	})
-}
-
-// TestHideEndpoints: clusters of the first release see no endpoints of the listed services, also of those that change
-// meanwhile. Others see all of them.
-func TestHideEndpoints(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := newLeader(t, parttest.Service("user", 3), parttest.Service("config", 2))
-		l.leadWith(&counter{})
-		old := func(name string) (ready uint32) {
-			_, have := l.config.Store.Get("east")
-			value, found := have.Get(part.ServiceKey(parttest.Service(name, 1).Key()))
-			require.True(t, found)
-			w := &wire.Service{}
-			require.NoError(t, proto.Unmarshal(value, w))
-			for _, c := range w.Counts {
-				ready += c.Ready
-			}
-			return ready
-		}
-		check := func(user, config uint32) {
-			t.Helper()
-			parttest.Pass(minPublishInterval)
-			require.Equal(t, []uint32{user, config}, []uint32{old("user"), old("config")})
-		}
-		check(3, 2)
-		l.HideEndpoints([]discovery.Key{parttest.Service("user", 1).Key()})
-		check(0, 2)
-		require.Equal(t, 3, l.ready("user"))
-		l.Update(discovery.Update{Services: []*discovery.Service{parttest.Service("user", 1)}})
-		check(0, 2)
-		require.Equal(t, 1, l.ready("user"))
-		l.HideEndpoints(nil)
-		check(1, 2)
 	})
 }
 

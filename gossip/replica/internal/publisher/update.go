@@ -3,7 +3,6 @@ package publisher
 import (
 	"cmp"
 	"fmt"
-	"maps"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
@@ -132,37 +131,4 @@ func (p *Publisher) markAllPending() {
 
 	p.urgent = true
 	wake.Notify(p.wake)
-}
-
-// HideEndpoints sets the local services that are drained while a remote cluster can serve them. The first release of
-// Isthmus ignores a service's drain, so their records hide the endpoints from clusters that still run it.
-func (p *Publisher) HideEndpoints(services []discovery.Key) {
-	hidden := make(map[string]bool, len(services))
-	for _, key := range services {
-		hidden[part.ServiceKey(key)] = true
-	}
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if maps.Equal(hidden, p.hidden) {
-		return
-	}
-
-	// Both the newly and the previously hidden records may change.
-	maps.Copy(p.pending, hidden)
-	maps.Copy(p.pending, p.hidden)
-	p.hidden = hidden
-	p.urgent = true
-	wake.Notify(p.wake)
-}
-
-// desiredValueLocked returns the encoded desired record with HideEndpoints applied, and false if the source has none.
-func (p *Publisher) desiredValueLocked(key string) ([]byte, bool) {
-	r, isDesired := p.desired[key]
-	if isDesired && p.hidden[key] {
-		if hidden, err := part.HideEndpoints(r.value); err == nil && len(hidden) <= part.MaxRecord {
-			return hidden, true
-		}
-	}
-	return r.value, isDesired
 }
