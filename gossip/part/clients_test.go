@@ -65,24 +65,8 @@ func TestServicesForOthersTakeNoQuota(t *testing.T) {
 	require.Equal(t, 1, im.Select("east", partOf(t, services...), 1<<20).LeftOut)
 }
 
-// knownFields returns the fields of a record that a reader knows that was written before the others.
-func knownFields(t *testing.T, last protowire.Number, record []byte) (known []byte) {
-	t.Helper()
-	for len(record) > 0 {
-		number, kind, n := protowire.ConsumeTag(record)
-		require.Positive(t, n)
-		n += protowire.ConsumeFieldValue(number, kind, record[n:])
-		if number <= last {
-			known = append(known, record[:n]...)
-		}
-		record = record[n:]
-	}
-	return known
-}
-
-// TestReadersWithoutTunnels: the first release's records end with these fields. It finds no gateway for a service behind a
-// tunnel, also if the cluster has a default set. So it never connects clients to the tunnel.
-func TestReadersWithoutTunnels(t *testing.T) {
+// TestTunnelledService: its only gateway is the tunnel, also if the cluster has a default set.
+func TestTunnelledService(t *testing.T) {
 	at := func(port uint16) []discovery.Gateway {
 		return []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: port, Kind: discovery.GatewayStatic}}
 	}
@@ -107,39 +91,47 @@ func TestReadersWithoutTunnels(t *testing.T) {
 	require.Equal(t, uint16(7947), gateways[0].CheckPort(s))
 	require.Equal(t, "tunnel tls", gateways[0].Kind.String()+" "+gateways[0].Check.String())
 	require.Empty(t, c.AccessTo(s))
-
-	c, err = DecodeCluster("east", knownFields(t, 7, clusterRecord))
-	require.NoError(t, err)
-	s, err = DecodeService("user.production", knownFields(t, 14, record))
-	require.NoError(t, err)
-	require.Empty(t, c.GatewaysFor(s))
-	require.Contains(t, c.AccessTo(s).Problem, "it has no gateway")
-	require.Len(t, c.GatewaySets, 1)
-	require.Equal(t, uint32(1), s.Ready())
 }
 
-// TestClientRulesForOlderReleases: they read only the list of clusters, and take an empty one for all.
-func TestClientRulesForOlderReleases(t *testing.T) {
-	for _, test := range []struct {
-		rules []string
-		audit bool
-		want  []string
+// TestPlaceholdersAreRead decodes records as c04442a2 sends and stores them. Encoding the result gives the rules in clients alone.
+func TestPlaceholdersAreRead(t *testing.T) {
+	for name, tt := range map[string]struct {
+		clients, clientRules []string
+		audit                bool
+		want                 []string
 	}{
-		{rules: []string{"central", "west"}, want: []string{"central", "west"}},
-		{rules: []string{"central", "west/shop"}, want: []string{"central"}},
-		{rules: []string{"*/shop", "west/shop/api"}, want: []string{"isthmus-no-cluster"}},
-		{rules: []string{access.NoClients}, want: []string{"isthmus-no-cluster"}},
-		{rules: []string{"central"}, audit: true},
+		"whole clusters": {clients: []string{"central", "west"}, want: []string{"central", "west"}},
+		"a narrow rule": {
+			clients: []string{"central"}, clientRules: []string{"central", "west/shop"}, want: []string{"central", "west/shop"},
+		},
+		"only narrow rules": {
+			clients: []string{"isthmus-no-cluster"}, clientRules: []string{"*/shop", "west/shop/api"},
+			want: []string{"*/shop", "west/shop/api"},
+		},
+		"no client":  {clients: []string{"isthmus-no-cluster"}, clientRules: []string{"(none)"}, want: []string{access.NoClients}},
+		"audit mode": {clientRules: []string{"central"}, audit: true, want: []string{"central"}},
 	} {
-		s := &discovery.Service{Namespace: "shop", Name: "db", Kind: discovery.KindHeadless, Clients: test.rules, Audit: test.audit, CheckLocal: true}
-		record, err := EncodeService(s)
-		require.NoError(t, err)
-		var w wire.Service
-		require.NoError(t, proto.Unmarshal(record, &w))
-		require.Equal(t, test.want, w.Clients)
-		got, err := DecodeService(s.Key(), record)
-		require.NoError(t, err)
-		require.Equal(t, s.Policy("east"), got.Policy("east"))
+		t.Run(name, func(t *testing.T) {
+			record, err := proto.Marshal(&wire.Service{
+				Namespace: "shop", Name: "db", Kind: 1, Tunnel: true, GatewaySet: "isthmus-tunnel",
+				Clients: tt.clients, ClientRules: tt.clientRules, Audit: tt.audit,
+			})
+			require.NoError(t, err)
+
+			got, err := DecodeService("db.shop", record)
+			require.NoError(t, err)
+			want := &discovery.Service{
+				Namespace: "shop", Name: "db", Kind: discovery.KindClusterIP, Tunnel: true, Clients: tt.want, Audit: tt.audit,
+			}
+			require.Equal(t, want, got)
+
+			record, err = EncodeService(got)
+			require.NoError(t, err)
+			var sent wire.Service
+			require.NoError(t, proto.Unmarshal(record, &sent))
+			wantSent := &wire.Service{Namespace: "shop", Name: "db", Kind: 1, Tunnel: true, Clients: tt.want, Audit: tt.audit}
+			require.True(t, proto.Equal(wantSent, &sent), "got %v", &sent)
+		})
 	}
 }
 

@@ -58,7 +58,7 @@ func decodedServiceSize(record []byte) int {
 			}
 		case fieldGateways: // an address has at least 6 bytes encoded, and 24 decoded
 			size += 80 + 4*len(f.value)
-		case fieldClients: // cluster names are shared with other services
+		case fieldClients: // the rules are shared with other services
 			size += 16
 		case fieldClientRules, fieldCheck:
 			size += 32 + len(f.value)

@@ -3,7 +3,6 @@ package part
 import (
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -11,22 +10,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
 // This file converts between a discovery.Service, which explains the fields, and its record, the protobuf message that
-// a cluster publishes for an exported Service. Clusters with older releases read the same record and ignore newer
-// fields. Where that would misroute their clients, the older fields get values that are safe for them.
-
-// Placeholders in the fields that older releases read.
-const (
-	// tunnelSet is the gateway set of a service that is reached through the tunnel, Isthmus' proxy between clusters. No
-	// cluster has that set, so a release without tunnels finds no gateway. An empty name would select the default set.
-	tunnelSet = "isthmus-tunnel"
-
-	// noCluster replaces an empty list of allowed client clusters, which would allow all clusters.
-	noCluster = "isthmus-no-cluster"
-)
+// a cluster publishes for an exported Service.
 
 // ServiceKey returns the key of a service's record.
 func ServiceKey(k discovery.Key) string {
@@ -70,6 +57,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		ExportedAt:      s.ExportedAt,
 		Drained:         s.Drained,
 		Tunnel:          s.Tunnel,
+		Clients:         s.Clients,
 		ProxyProtocol:   s.ProxyProtocol,
 		ProxyNoTlvs:     s.ProxyNoTLVs,
 		Switching:       s.Switching,
@@ -83,28 +71,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		Pods:            encodePods(s.Pods),
 		Imported:        encodeImported(s.Imported),
 	}
-
-	w.Clients, w.ClientRules = encodeClients(s)
-	if s.Tunnel {
-		w.GatewaySet = tunnelSet
-	}
 	return deterministic.Marshal(w)
-}
-
-// encodeClients returns the two forms of the clients that may use a service. Older releases read only clusters, so it
-// lists the clusters whose clients are all allowed. rules is the complete list, or nil if clusters is equivalent. For
-// example, the rules "east" and "west/shop" give the clusters "east": an older release in west does not use the service.
-func encodeClients(s *discovery.Service) (clusters, rules []string) {
-	clusters = slices.DeleteFunc(slices.Clone(s.Clients), func(rule string) bool { return !access.IsWholeCluster(rule) })
-	switch {
-	case s.Audit: // no client is refused
-		return nil, s.Clients
-	case len(clusters) == len(s.Clients): // every rule is a whole cluster
-		return clusters, nil
-	case len(clusters) == 0: // every rule is narrower than a cluster, or has a wildcard
-		return []string{noCluster}, s.Clients
-	}
-	return clusters, s.Clients
 }
 
 // DecodeService decodes and validates a service's record. The record must be about the service that its key names.
@@ -131,8 +98,10 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 }
 
 func (d *decoder) service(w *wire.Service) *discovery.Service {
+	// Stored data: builds up to c04442a2 may put the rules into client_rules, and c04442a2 also sends that. clients then has
+	// only the rules for whole clusters, the placeholder "isthmus-no-cluster", or nothing.
 	clients := w.Clients
-	if len(w.ClientRules) > 0 { // see encodeClients
+	if len(w.ClientRules) > 0 {
 		clients = w.ClientRules
 	}
 

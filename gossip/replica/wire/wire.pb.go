@@ -532,12 +532,12 @@ type Service struct {
 	DrainedCounts []*ZoneCount `protobuf:"bytes,16,rep,name=drained_counts,json=drainedCounts,proto3" json:"drained_counts,omitempty"`
 	// Other clusters reach it through the cluster's tunnel, and in no other way. So it has no gateways.
 	Tunnel bool `protobuf:"varint,17,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
-	// The clusters whose clients may all use it; none: all. With client_rules, only older releases read it.
+	// The clients that may use it, each as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]; none: all.
 	Clients       []string `protobuf:"bytes,18,rep,name=clients,proto3" json:"clients,omitempty"`
 	ProxyProtocol bool     `protobuf:"varint,19,opt,name=proxy_protocol,json=proxyProtocol,proto3" json:"proxy_protocol,omitempty"` // its server gets the client's address by the PROXY protocol, version 2
 	// It is moving between a gateway and the tunnel, and both work. Importers keep its virtual IP at their tunnel.
 	Switching bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
-	// All rules, CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], if clients cannot express them.
+	// Replaces clients, if present. Stored data: builds up to c04442a2 write it for narrow rules, and in audit mode.
 	ClientRules     []string     `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
 	CheckLocal      bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"`      // the rules also apply to local clients that come through the tunnel
 	Audit           bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                                  // clients that match no rule are not refused

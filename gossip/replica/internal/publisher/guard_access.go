@@ -27,11 +27,11 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 		return nil
 	}
 
-	// The rules for clients follow the source.
+	// The rules for clients follow the source. If c04442a2 has published the record, its client_rules would override them.
 	held := proto.CloneOf(published)
 	if desiredValue != nil {
 		held.Clients = desired.Clients
-		held.ClientRules = desired.ClientRules
+		held.ClientRules = nil
 		held.CheckLocal = desired.CheckLocal
 		held.Audit = desired.Audit
 	}

@@ -8,9 +8,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
@@ -82,6 +85,21 @@ func TestHeldServiceFollowsRestrictions(t *testing.T) {
 			require.EqualValues(t, 1, published(i).Ready())
 		}
 	})
+}
+
+// TestHeldRecordDropsClientRules: the client_rules of a record that c04442a2 has published must not outlast a restriction.
+func TestHeldRecordDropsClientRules(t *testing.T) {
+	published, err := proto.Marshal(&wire.Service{
+		Namespace: "shop", Name: "db", Kind: 1, Clients: []string{"north"}, ClientRules: []string{"north", "west/shop"},
+	})
+	require.NoError(t, err)
+	restricted := &discovery.Service{Namespace: "shop", Name: "db", Kind: discovery.KindClusterIP, Clients: []string{"west/shop/api"}}
+	desired, err := part.EncodeService(restricted)
+	require.NoError(t, err)
+
+	got, err := part.DecodeService("db.shop", heldRecord(published, desired))
+	require.NoError(t, err)
+	require.Equal(t, restricted.Clients, got.Clients)
 }
 
 // TestHeldServiceListsNoPods: other Pods may get their addresses. Only a Service that does not import may be dialled at its ClusterIP instead.
