@@ -170,8 +170,7 @@ func (m Retirement) checkHandover(current *part.Head) (*Retired, error) {
 	isFromSuccessor := store.TenureOf(current.Head).Instance == m.Successor
 	switch {
 	case !isFromSuccessor && !current.Retired: // another cluster has the name, so the watcher should have reported it
-		return nil, errors.New("the watcher cannot tell its cluster from the one that has the name: " +
-			"try again when it has started, and upgrade both clusters if they declare their uid")
+		return nil, errors.New("the watcher cannot tell its cluster from the one that has the name: try again when it has started")
 	case isFromSuccessor && current.Retired: // the successor itself was retired
 		return nil, fmt.Errorf("no cluster has the name %s, because it is retired: "+
 			"run `isthmus retire %[1]s --undo` with the context of another cluster", current.Cluster)

@@ -3,10 +3,6 @@ package replica
 import (
 	"context"
 	"fmt"
-	"strings"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
@@ -27,15 +23,10 @@ func Revoke(ctx context.Context, identity *trust.Identity, watcher, record strin
 	defer conn.Close()
 
 	_, err = wire.NewReplicaClient(conn).Announce(ctx, &wire.AnnounceRequest{Records: []string{record}})
-	if err == nil {
-		return nil
+	if err != nil {
+		return fmt.Errorf("watcher %s: %w", watcher, rpc.PlainError(err))
 	}
-
-	// A release without revocations ignores the field, and only the text of its error shows that.
-	if status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), "announcement is missing") {
-		return fmt.Errorf("watcher %s: its version does not know revocations: upgrade that cluster, or name another one", watcher)
-	}
-	return fmt.Errorf("watcher %s: %w", watcher, rpc.PlainError(err))
+	return nil
 }
 
 // enforceRevocations acts on each change of the revocations, until ctx ends: it notifies agents, and closes all connections

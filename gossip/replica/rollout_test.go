@@ -7,12 +7,12 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
@@ -125,20 +125,6 @@ func TestAllWatchersStartWithoutRelay(t *testing.T) {
 	}
 }
 
-// TestRolloutFromEarlierRelease: a sibling that does not reply stays until the new watcher has reached a relay.
-func TestRolloutFromEarlierRelease(t *testing.T) {
-	r, via := newRollout(t), []string{"hub"}
-	r.lead(r.start("old", via, only("hub")))
-	r.edge.mu.Lock()
-	r.edge.cut["old.edge"] = true // its RPCs still work
-	r.edge.mu.Unlock()
-	var open atomic.Bool
-	next := r.start("new", via, func(string) bool { return open.Load() })
-	r.requireHeld(next)
-	open.Store(true)
-	wait.Within(t, initialPullTimeout, func(try wait.Try) { require.True(try, next.Ready()) })
-}
-
 // TestRolloutWaitsForSiblingsReply: the new watcher reaches one of two relays before it knows that the old one reaches both.
 func TestRolloutWaitsForSiblingsReply(t *testing.T) {
 	r, via := newRollout(t), []string{"hub", "hub2"}
@@ -198,6 +184,10 @@ func TestHeldWatcherStopsUnready(t *testing.T) {
 				go func() { _ = r.Run(ctx) }()
 				pass(pollInterval)
 				r.Attach(singlePeerNetwork{Name: "old.edge", Cluster: "edge"})
+				reachesHub := &wire.RelayCheck{Reply: true, Relays: []string{"hub"}}
+				reply, err := proto.Marshal(&wire.Message{Body: &wire.Message_RelayCheck{RelayCheck: reachesHub}})
+				require.NoError(t, err)
+				r.HandleMessage("old.edge", reply)
 				memory.set(false, known...)
 				pass(2 * serveIncompleteAfter)
 				require.Equal(t, "old.edge", r.HeldBy())

@@ -211,5 +211,5 @@ func (r *Replica) Ready() bool {
 }
 
 // HeldBy returns the local watcher that keeps this one from becoming ready, or "". That watcher reaches a relay that
-// this one does not, or runs a release that is too old to say.
+// this one does not, or has had too little time to say.
 func (r *Replica) HeldBy() string { return ptr.Deref(r.startup.heldBy.Load(), "") }

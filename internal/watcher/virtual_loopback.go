@@ -2,7 +2,6 @@ package watcher
 
 import (
 	"context"
-	"maps"
 	"net"
 	"net/netip"
 
@@ -44,15 +43,7 @@ func (v *virtualIPs) reconcileLoopback() {
 	_, port, _ := net.SplitHostPort(c.Tunnel.Listen)
 	inputs.Existing = draft.OnLoopback(c.Cluster + ":" + port)
 	plan := draft.Next(inputs)
-	addrs := plan.Usable
-
-	// A service that arrived between the two plans has no address yet. Omit its ports, or tunnels of earlier releases
-	// would listen for it on all addresses.
-	ports := maps.Clone(plan.Ports)
-	maps.DeleteFunc(ports, func(service discovery.Key, _ []discovery.VirtualPort) bool {
-		return len(addrs[service]) == 0
-	})
 
 	v.setPlan(plan)
-	v.announce(addrs, ports)
+	v.announce(plan.Usable, plan.Ports)
 }

@@ -3588,7 +3588,7 @@ type SubscribeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`         // the agent's node name, for the watcher's log
 	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"` // what the agent understands beyond the first release
-	Batches       bool                   `protobuf:"varint,3,opt,name=batches,proto3" json:"batches,omitempty"`  // it reads a Batch
+	Batches       bool                   `protobuf:"varint,3,opt,name=batches,proto3" json:"batches,omitempty"`  // always set: a watcher of c04442a2 sends no Batch without it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -102,6 +102,7 @@ func (s *Subscriber) runSession(ctx context.Context, addr string) error {
 		_ = conn.Close()
 	}()
 
+	// A watcher of c04442a2 sends batches only on request.
 	request := &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features(), Batches: true}
 	messages, err := wire.NewReplicaClient(conn).Subscribe(ctx, request)
 	if err != nil {

@@ -17,8 +17,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -62,9 +60,6 @@ func (x *Exchange) keepAttached(ctx context.Context, relay string) {
 			return
 		}
 
-		if status.Code(err) == codes.Unimplemented {
-			err = fmt.Errorf("%s runs a version that cannot relay: upgrade it", relay)
-		}
 		err = rpc.PlainError(err)
 		if isNew := x.private.setDetached(relay, err); isNew {
 			x.Store.Log.Warn("no session with relay", "relay", relay, "error", err)

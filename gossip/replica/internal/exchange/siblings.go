@@ -15,14 +15,10 @@ import (
 // not know whether the relay is down or its own settings are wrong. So it asks its siblings, the other watchers of its
 // cluster, which relays they reach. While a sibling does better, the watcher stays unready, which stops a bad rollout.
 //
-// A sibling counts as better in three cases:
+// A sibling counts as better in two cases:
 //
 //  1. It has replied with a relay that this watcher is not attached to.
 //  2. It has not replied yet, and siblingReplyTime is not over.
-//  3. It has not replied within siblingReplyTime, this watcher has no relay at all, and the store has a head of the local cluster.
-//
-// Case 3 is for a sibling of an older release, which never replies, but may well reach a relay. Such a release becomes ready
-// without a relay once the local cluster has published a head.
 
 const (
 	// siblingRequestInterval is how often a starting watcher calls BetterSibling.
@@ -61,23 +57,22 @@ func (x *Exchange) BetterSibling() (member string) {
 	x.send(siblings, relayCheckMessage(&wire.RelayCheck{Relays: x.Via}))
 
 	attached := x.attachedRelays()
-	isSilenceBetter := len(attached) == 0 && x.Store.Head(x.cluster) != nil // case 3 above
 
 	x.siblings.mu.Lock()
 	defer x.siblings.mu.Unlock()
 	x.siblings.recordRequests(siblings)
 	for name, reply := range x.siblings.replies {
-		if reply.isBetter(attached, isSilenceBetter) {
+		if reply.isBetter(attached) {
 			member = max(member, name) // so that each call names the same sibling
 		}
 	}
 	return member
 }
 
-// isBetter applies the three cases above to one sibling. attached lists the relays that this watcher reaches.
-func (r siblingReply) isBetter(attached []string, isSilenceBetter bool) bool {
+// isBetter applies the two cases above to one sibling. attached lists the relays that this watcher reaches.
+func (r siblingReply) isBetter(attached []string) bool {
 	if r.isPending {
-		return r.waited < siblingReplyTime || isSilenceBetter
+		return r.waited < siblingReplyTime
 	}
 	return slices.ContainsFunc(r.relays, func(relay string) bool { return !slices.Contains(attached, relay) })
 }

@@ -44,8 +44,7 @@ func (s *Server) Listed(ctx context.Context, request *wire.ListedRequest) (*wire
 	return &wire.ListedResponse{Listed: listed}, nil
 }
 
-// QueryListed calls the RPC Listed. An older watcher cannot say when it has rewritten the slices, so the Pod then counts
-// as listed.
+// QueryListed calls the RPC Listed.
 func QueryListed(ctx context.Context, conn grpc.ClientConnInterface, addrs []netip.Addr) (bool, error) {
 	request := &wire.ListedRequest{}
 	for _, addr := range addrs {
@@ -53,9 +52,6 @@ func QueryListed(ctx context.Context, conn grpc.ClientConnInterface, addrs []net
 	}
 
 	response, err := wire.NewPodsClient(conn).Listed(ctx, request)
-	if status.Code(err) == codes.Unimplemented {
-		return true, nil
-	}
 	if err != nil {
 		return false, rpc.PlainError(err)
 	}

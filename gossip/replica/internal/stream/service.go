@@ -110,7 +110,7 @@ func (s *Service) Changed() <-chan struct{} { return s.changed.Changed() }
 func (s *Service) Agents() int { return int(s.dnsAgents.Load()) }
 
 // Subscribe implements the RPC. It streams to one subscriber until either side stops.
-func (s *Service) Subscribe(req *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
+func (s *Service) Subscribe(_ *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
 	ctx := stream.Context()
 	isLocal := func(own, id trust.ID) bool { return id.Cluster == own.Cluster } // agents and watchers alike
 	caller, err := rpc.Caller(ctx, s.Store.Identity, isLocal)
@@ -147,7 +147,7 @@ func (s *Service) Subscribe(req *wire.SubscribeRequest, stream grpc.ServerStream
 
 	// A subscriber that falls too far behind starts over with the full state.
 	for {
-		if err := s.streamUpdates(stream, req.GetBatches()); !errors.Is(err, errBehind) {
+		if err := s.streamUpdates(stream); !errors.Is(err, errBehind) {
 			return err
 		}
 	}
@@ -178,7 +178,7 @@ func (s withoutLoopback) Send(m *wire.StreamMessage) error {
 }
 
 // streamUpdates sends the full state and then updates, until either side ends the stream.
-func (s *Service) streamUpdates(stream grpc.ServerStreamingServer[wire.StreamMessage], acceptsBatches bool) error {
+func (s *Service) streamUpdates(stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
 	// Take an offset in the log of updates before reading the state, so that no change is missed.
 	offset := s.updates.open()
 	defer s.updates.close()
@@ -200,7 +200,7 @@ func (s *Service) streamUpdates(stream grpc.ServerStreamingServer[wire.StreamMes
 
 		// Send consecutive announcements of new versions as one message.
 		count := 1
-		if batch := s.updates.batch(offset); acceptsBatches && len(batch) > 1 {
+		if batch := s.updates.batch(offset); len(batch) > 1 {
 			m = &wire.StreamMessage{Body: &wire.StreamMessage_Batch{Batch: &wire.Batch{Announcements: batch}}}
 			count = len(batch)
 		}

@@ -70,24 +70,22 @@ func TestLoopbackIPsAreNotSentToRemoteAgents(t *testing.T) {
 	}
 }
 
-// TestBatches: announcements that wait go in one message if the agent reads that, and overtake no other.
+// TestBatches: announcements that wait go in one message, and overtake no other.
 func TestBatches(t *testing.T) {
-	for batches, want := range map[bool][]int{true: {3, 0, 2}, false: {0, 0, 0, 0, 0, 0}} {
-		synctest.Test(t, func(t *testing.T) {
-			s := west(t)
-			s.WaitReady, s.Complete = func(context.Context) bool { return true }, func() bool { return true }
-			a := &agent{ctx: t.Context(), got: make(chan *wire.StreamMessage)}
-			go func() { _ = s.Subscribe(&wire.SubscribeRequest{Batches: batches}, a) }()
-			<-a.got
-			<-a.got
-			change := AnnouncementMessage(&wire.Announcement{Head: &wire.SignedHead{Head: []byte("head")}})
-			for _, m := range []*wire.StreamMessage{change, change, change, forgetMessage("east"), change, change} {
-				s.updates.add(m)
-			}
-			require.NotNil(t, (<-a.got).GetSynced())
-			for _, n := range want {
-				require.Len(t, (<-a.got).GetBatch().GetAnnouncements(), n)
-			}
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := west(t)
+		s.WaitReady, s.Complete = func(context.Context) bool { return true }, func() bool { return true }
+		a := &agent{ctx: t.Context(), got: make(chan *wire.StreamMessage)}
+		go func() { _ = s.Subscribe(&wire.SubscribeRequest{}, a) }()
+		<-a.got
+		<-a.got
+		change := AnnouncementMessage(&wire.Announcement{Head: &wire.SignedHead{Head: []byte("head")}})
+		for _, m := range []*wire.StreamMessage{change, change, change, forgetMessage("east"), change, change} {
+			s.updates.add(m)
+		}
+		require.NotNil(t, (<-a.got).GetSynced())
+		for _, n := range []int{3, 0, 2} {
+			require.Len(t, (<-a.got).GetBatch().GetAnnouncements(), n)
+		}
+	})
 }
