@@ -136,17 +136,3 @@ func (p *Pool) Findings() (all []finding.Finding) {
 	slices.SortFunc(all, func(a, b finding.Finding) int { return strings.Compare(a.Subject.Object, b.Subject.Object) })
 	return slices.CompactFunc(all, func(a, b finding.Finding) bool { return a.Subject.Object == b.Subject.Object })
 }
-
-// Unreached returns the seeds of [Pool.Findings], each with the reason.
-func (p *Pool) Unreached() map[string]string { return finding.Causes(p.Findings()) }
-
-// LostAt returns the cluster of a lost member that had an address of a seed, "" if there is none.
-func (p *Pool) LostAt(hostport string) string {
-	for _, s := range *p.seeds.Load() {
-		if s.hostport == hostport {
-			addrs, _ := s.lastResult()
-			return p.roster.lostAt(addrs)
-		}
-	}
-	return ""
-}

@@ -10,28 +10,34 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
+// unreached returns the seeds that a node reports, each with the cluster of a member that was lost there.
+func unreached(n *node) (seeds []finding.Subject) {
+	for _, f := range n.Findings() {
+		seeds = append(seeds, f.Subject)
+	}
+	return seeds
+}
+
 // TestUnreached: an unreachable seed is reported with the reason until its watcher starts.
 func TestUnreached(t *testing.T) {
 	bubble(t, func(t *testing.T, net *network) {
-		const eastern = "10.0.1.1:7946"
+		const eastern, unused = "10.0.1.1:7946", "10.9.9.9:7946"
 		log, lines := newLogCapture()
-		west := net.start(t, Config{Name: "w0.west", Advertise: firstAddr, Join: []string{eastern, "10.9.9.9:7946"}, Logger: log})
+		west := net.start(t, Config{Name: "w0.west", Advertise: firstAddr, Join: []string{eastern, unused}, Logger: log})
 		nodes := []*node{west}
 		defer func() { stopAll(nodes) }()
 		time.Sleep(time.Minute)
-		require.Len(t, west.Unreached(), 2)
-		require.NotEmpty(t, west.Unreached()[eastern])
+		require.Equal(t, []finding.Subject{{Object: eastern}, {Object: unused}}, unreached(west))
+		require.Error(t, west.Findings()[0].Cause)
 		require.Equal(t, 2, strings.Count(lines.String(), "gossip pool not joined"), "once for each, while it is tried again and again")
 		nodes = append(nodes, net.start(t, Config{Name: "w0.east", Advertise: eastern, Join: []string{firstAddr}}))
 		time.Sleep(settle)
-		require.Len(t, west.Unreached(), 1)
-		require.NotEmpty(t, west.Unreached()["10.9.9.9:7946"])
-		require.Empty(t, nodes[1].Unreached())
-		require.Empty(t, west.LostAt(eastern))
+		require.Equal(t, []finding.Subject{{Object: unused}}, unreached(west))
+		require.Error(t, west.Findings()[0].Cause)
+		require.Empty(t, unreached(nodes[1]))
 		net.unplug(eastern)
 		time.Sleep(2 * time.Minute)
-		require.Equal(t, "east", west.LostAt(eastern))
-		require.Empty(t, west.LostAt("10.9.9.9:7946"))
+		require.Equal(t, []finding.Subject{{Cluster: "east", Object: eastern}, {Object: unused}}, unreached(west))
 	})
 }
 

@@ -75,8 +75,8 @@ func (n *node) Peers() []Peer {
 
 // exchangeParts has each of two watchers take what the other has.
 func exchangeParts(a, b *node) {
-	_ = a.Replica.exchange.CopyHeads(context.Background(), rpc.Peer(b.peer))
-	_ = b.Replica.exchange.CopyHeads(context.Background(), rpc.Peer(a.peer))
+	_ = a.Replica.exchange.CopyHeads(context.Background(), b.peer)
+	_ = b.Replica.exchange.CopyHeads(context.Background(), a.peer)
 }
 
 // start runs a watcher's replica with a TLS listener on loopback.

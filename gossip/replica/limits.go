@@ -10,8 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 )
 
-// Limits bound the memory that one cluster's records may take in the others. See [part.Limits] for the fields RecordBytes,
-// Items, PartBytes, Clusters and Memory, and the method Allow.
+// Limits bound the memory that one cluster's records may take in the others.
 type Limits = part.Limits
 
 // DefaultLimits returns the limits that fit this process's memory.

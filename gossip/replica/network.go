@@ -1,13 +1,11 @@
 package replica
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"slices"
 	"time"
-	"unsafe"
 
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/exchange"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
@@ -18,24 +16,20 @@ import (
 // ALPN is the protocol name that distinguishes gRPC from gossip on a watcher's port.
 const ALPN = rpc.ALPN
 
-// Peer is another watcher of the clusterset.
-type Peer struct {
-	Name    string // "<watcher>.<cluster>"
-	Cluster string
-	Addr    string // host:port of its TLS port
-}
-
-// Network is the gossip layer, which in a watcher is a gossip.Pool. Its methods must not block, and may be called before
-// the gossip layer runs.
-type Network interface {
-	// Send sends a message to one member, best effort.
-	Send(member string, msg []byte) error
-	// Peers returns the members that seem alive, except this watcher.
-	Peers() []Peer
-}
+type (
+	// Peer is another watcher of the clusterset.
+	Peer = rpc.Peer
+	// Dialer connects to a peer. It must give up when ctx ends.
+	Dialer = rpc.Dialer
+	// Network is the gossip layer, which in a watcher is a gossip.Pool. Its methods must not block, and may be called before
+	// the gossip layer runs.
+	Network = exchange.Network
+	// Failure is a problem with connections between the local cluster and a remote one.
+	Failure = exchange.Failure
+)
 
 // Attach sets the network. Without one, the replica has no peers.
-func (r *Replica) Attach(n Network) { r.exchange.SetNetwork(exchangeNetwork{n}) }
+func (r *Replica) Attach(n Network) { r.exchange.SetNetwork(n) }
 
 // HandleMessage handles a message that the gossip layer has received. The sender may only have forwarded it.
 // HandleMessage does not wait for the network, and several goroutines may call it.
@@ -48,31 +42,10 @@ func (r *Replica) PeersChanged() { r.exchange.PeersChanged() }
 // targets identifies the checks. The replica does not interpret these IDs, which arrive in the others' Config.Passed.
 func (r *Replica) TellPassed(targets []uint64) { r.exchange.TellPassed(targets) }
 
-// exchangeNetwork adapts a Network to package exchange.
-type exchangeNetwork struct{ Network }
-
-// Peers converts the list without a copy, because it is read for each message and can have thousands of entries. The
-// pointer conversion compiles only while both Peer types have the same fields.
-func (n exchangeNetwork) Peers() []rpc.Peer {
-	peers := n.Network.Peers()
-	return unsafe.Slice((*rpc.Peer)(unsafe.SliceData(peers)), len(peers))
-}
-
-// Dialer connects to a peer. It must give up when ctx ends.
-type Dialer func(ctx context.Context, to Peer) (net.Conn, error)
-
-// forRPC adapts d to package rpc. Nil stays nil, which selects the default.
-func (d Dialer) forRPC() rpc.Dialer {
-	if d == nil {
-		return nil
-	}
-	return func(ctx context.Context, to rpc.Peer) (net.Conn, error) { return d(ctx, Peer(to)) }
-}
-
 // peerDialer returns how other watchers are dialed.
 func (c *Config) peerDialer() rpc.Dialer {
 	if c.Dial != nil {
-		return c.Dial.forRPC()
+		return c.Dial
 	}
 	return rpc.NewDialer(c.Identity, c.Addresses)
 }
@@ -86,18 +59,12 @@ func (r *Replica) Sessions() (peers []Peer) {
 	return peers
 }
 
-// Failure is a problem with connections between the local cluster and a remote one.
-type Failure struct {
-	Cluster, Text string
-	Since         time.Time
-}
-
 // RelayFailures returns the relays with which this watcher has no session, in the order of Config.Via.
 func (r *Replica) RelayFailures() (failures []Failure) {
 	all := r.exchange.RelayErrors()
 	for _, relay := range r.config.Via {
 		if e, ok := all[relay]; ok {
-			failures = append(failures, Failure(e))
+			failures = append(failures, e)
 		}
 	}
 	return failures
@@ -151,7 +118,7 @@ func (r *Replica) relayFindings() (all []finding.Finding) {
 
 // Unreachable detects that remote clusters cannot connect to the local one. To find out, the watcher regularly asks a random
 // remote watcher to dial back. Unreachable returns the last failure if several in a row could not connect, and otherwise nil.
-func (r *Replica) Unreachable() *Failure { return (*Failure)(r.exchange.Unreachable()) }
+func (r *Replica) Unreachable() *Failure { return r.exchange.Unreachable() }
 
 // Reached reports whether the last remote watcher that was asked to dial back could connect to the local cluster.
 func (r *Replica) Reached() bool { return r.exchange.Reached() }

@@ -26,7 +26,7 @@ import (
 
 // connected dials a watcher for the length of a test.
 func connected(t *testing.T, identity *trust.Identity, to Peer) *grpc.ClientConn {
-	conn, err := rpc.Dial(identity, rpc.Peer(to), nil)
+	conn, err := rpc.Dial(identity, to, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn

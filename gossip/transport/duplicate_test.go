@@ -53,7 +53,6 @@ func TestDuplicateName(t *testing.T) {
 	require.Len(t, got, 1)
 	require.Equal(t, finding.DuplicateMember, got[0].Code)
 	require.Equal(t, "two watchers have the same name w0.east, both at 127.0.0.1", got[0].Text)
-	require.Empty(t, west.Refused())
 
 	for _, east := range []*running{original, clone} {
 		sendPacketAndDial(t, east, west)

@@ -34,15 +34,11 @@ type refusedCert struct {
 	finding finding.Finding
 }
 
-// Findings returns the clusters of [Transport.Refused], the clusters that cannot be dialed, and the member names that two
-// live processes use.
+// Findings returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
+// an expired invitation (see package trust), the clusters that cannot be dialed, and the member names that two live processes use.
 func (t *Transport) Findings() []finding.Finding {
 	return slices.Concat(t.refusedCertFindings(), t.unreachableFindings(), t.duplicates.Findings())
 }
-
-// Refused returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
-// an expired invitation (see package trust), each with the reason.
-func (t *Transport) Refused() map[string]string { return finding.Causes(t.refusedCertFindings()) }
 
 // refusedCertFindings returns the clusters whose certificates were refused recently, in no order.
 func (t *Transport) refusedCertFindings() (all []finding.Finding) {

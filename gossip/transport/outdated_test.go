@@ -3,6 +3,7 @@ package transport
 import (
 	"crypto/x509"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -13,6 +14,12 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
+
+// refusedClusters returns the clusters whose certificates a transport reports as refused, each with the reason.
+func refusedClusters(r *running) map[string]string {
+	isOther := func(f finding.Finding) bool { return f.Code != finding.CertificateRefused }
+	return finding.Causes(slices.DeleteFunc(r.Findings(), isOther))
+}
 
 // TestOutdatedCertificates: a cluster with an expired certificate is reported, whichever side connects. A certificate
 // from an untrusted CA cannot get a cluster reported.
@@ -25,14 +32,14 @@ func TestOutdatedCertificates(t *testing.T) {
 	}
 	east, north, south := expired(prod, "east"), expired(prod, "north"), expired(foreign, "south")
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
-	require.Empty(t, west.Refused())
+	require.Empty(t, refusedClusters(west))
 	for _, dials := range [][2]*running{{west, east}, {north, west}, {west, south}} {
 		_, err := dialStream(t, dials[0], dials[1].peer())
 		require.Error(t, err)
 	}
 	why := "its certificate expired on " + east.cfg.Identity.NotAfter().UTC().Format(time.DateOnly)
-	wait.For(t, func(try wait.Try) { require.Len(try, west.Refused(), 2) })
-	require.Equal(t, map[string]string{"east": why, "north": why}, west.Refused())
+	wait.For(t, func(try wait.Try) { require.Len(try, refusedClusters(west), 2) })
+	require.Equal(t, map[string]string{"east": why, "north": why}, refusedClusters(west))
 	for _, f := range west.Findings() {
 		require.Equal(t, "this cluster refuses its watchers: "+why, f.Text)
 		require.Equal(t, "renew the certificate of "+f.Subject.Cluster+": "+finding.RemedyRenew, f.Remedy)
@@ -55,7 +62,7 @@ func TestRenewedCertificateIsForgotten(t *testing.T) {
 		refuse("east")
 		_, err := dialStream(t, dials[0], dials[1].peer())
 		require.NoError(t, err)
-		wait.For(t, func(try wait.Try) { require.NotContains(try, west.Refused(), "east") })
+		wait.For(t, func(try wait.Try) { require.NotContains(try, refusedClusters(west), "east") })
 	}
 
 	west.mu.Lock()
@@ -68,7 +75,7 @@ func TestCertificateNotYetValid(t *testing.T) {
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, newAuthority(t, "prod"), "west", trust.Watcher)})
 	early := &x509.Certificate{NotBefore: time.Date(2999, 1, 1, 0, 0, 0, 0, time.UTC)}
 	west.recordRefusedCert(&trust.RefusedError{Vouched: trust.ID{Cluster: "east"}, Err: x509.CertificateInvalidError{Cert: early}})
-	require.Equal(t, map[string]string{"east": "its certificate is valid from 2999-01-01T00:00:00Z, which is later than this machine's clock"}, west.Refused())
+	require.Equal(t, map[string]string{"east": "its certificate is valid from 2999-01-01T00:00:00Z, which is later than this machine's clock"}, refusedClusters(west))
 	require.Contains(t, west.Findings()[0].Remedy, "correct the clock")
 }
 

@@ -36,14 +36,14 @@ import (
 // Config is what an agent's copy of the table needs.
 type Config struct {
 	Watchers    []string        // host:port of the local cluster's watchers; names are resolved at each connect
-	Identity    *trust.Identity // an agent's, or a watcher's when both run in one process
+	Identity    *trust.Identity // an agent's or a tunnel's, or a watcher's when both run in one process
 	Table       *discovery.Table
 	SnapshotDir string      // directory of the snapshot; "" disables snapshots
 	Node        string      // our node's name, for the watcher's log
 	Limits      part.Limits // zero: store.DefaultLimits
 	// Dial connects to a watcher, and gets an rpc.Peer without a Name. Nil: TCP, and the identity's TLS.
 	Dial   rpc.Dialer
-	Pods   *pods.Index // gets the local cluster's Pods; nil: they are not requested
+	Pods   *pods.Index // gets the local cluster's Pods, which needs a tunnel's identity; nil: they are not requested
 	Logger *slog.Logger
 
 	// KeepLocal keeps the local cluster's last records in the table after it was retired: removed from the clusterset.
@@ -102,6 +102,12 @@ func New(c Config) (*Subscriber, error) {
 	s.puller = pull.New(s.store, watcherSource{s})
 	return s, nil
 }
+
+// Table returns the table that the subscriber fills.
+func (s *Subscriber) Table() *discovery.Table { return s.config.Table }
+
+// Identity returns the certificate that the subscriber presents to watchers.
+func (s *Subscriber) Identity() *trust.Identity { return s.config.Identity }
 
 // View returns the description of the local cluster from the watcher or the snapshot, or nil. The pointer changes only
 // with the content.
