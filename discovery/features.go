@@ -2,44 +2,40 @@ package discovery
 
 import "slices"
 
-// Clusters are upgraded one at a time. Each lists in Cluster.Features what its release supports beyond the first one,
-// so that the others know what they can rely on.
+// Clusters are upgraded one at a time. Each lists in Cluster.Features what its build supports, so that the others know
+// what they can rely on.
 
-// Features returns the features of this version.
-func Features() []string {
-	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing, Limiting, Instanced}
-}
+// The features of c04442a2. Keep sending all of them: c04442a2 takes a cluster without one for too old. It then refuses
+// `isthmus drain`, hides the endpoints of drained services, reports problems, or misses that the cluster was replaced.
+const (
+	Tolerant     = "tolerant"     // leaves out what it cannot read of a record or part
+	Drainable    = "drain"        // honours [Cluster.Drained]
+	Revocable    = "revoke"       // refuses revoked certificates and expired invitations
+	Closable     = "close"        // its tunnels honour [Cluster.CloseAt]
+	Relayed      = "relay"        // reaches private clusters
+	Identifying  = "identity"     // knows rules for namespaces and service accounts
+	Prioritizing = "priority"     // follows [Failover], apart from its MaxRequests
+	Limiting     = "max-requests" // its tunnels follow [Failover.MaxRequests]
 
-// Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that
-// cluster. Its agents may be older during a rollout; they report their own features to their watcher.
+	// Instanced means that the cluster publishes [Cluster.Instance]. Only with this feature does an empty Instance mean
+	// "the same as the UID" instead of "unknown".
+	Instanced = "instance"
+)
+
+// requiredFeatures are those of c04442a2, the oldest build that may run in a clusterset. Add a new feature to Features
+// only, or clusters that run c04442a2 would count as too old.
+var requiredFeatures = []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing, Limiting, Instanced}
+
+// Features returns the features of this build.
+func Features() []string { return slices.Clone(requiredFeatures) }
+
+// Knows reports whether the cluster's watchers support a feature. Check it before using one that c04442a2 lacks with that
+// cluster. Its agents may lag behind during a rollout; they report their own features to their watcher.
 func (c *Cluster) Knows(feature string) bool { return slices.Contains(c.Features, feature) }
 
-// Tolerant is the feature of clusters that leave out what they can't read of a record or part. Others
-// refuse all changes of a cluster that publishes an item of more than 16 KiB.
-const Tolerant = "tolerant"
-
-// Drainable is the feature of clusters that honour [Cluster.Drained]. For the sake of older ones, a drained cluster
-// hides the endpoints of each service that another cluster serves.
-const Drainable = "drain"
-
-// Revocable is the feature of versions that refuse revoked certificates and expired invitations.
-const Revocable = "revoke"
-
-// Closable is the feature of versions whose tunnels honour [Cluster.CloseAt].
-const Closable = "close"
-
-// Relayed is the feature of versions that reach private clusters.
-const Relayed = "relay"
-
-// Identifying is the feature of versions that know rules for namespaces and service accounts.
-const Identifying = "identity"
-
-// Prioritizing is the feature of versions that follow [Failover], apart from its MaxRequests.
-const Prioritizing = "priority"
-
-// Limiting is the feature of versions whose tunnels follow [Failover.MaxRequests].
-const Limiting = "max-requests"
-
-// Instanced is the feature of versions that publish [Cluster.Instance]. Only with this feature does an empty
-// Instance mean "the same as the UID" instead of "unknown".
-const Instanced = "instance"
+// IsTooOld reports whether the cluster lacks a feature of c04442a2. It returns false if the cluster's own record is not
+// known: the table then has one with only the name, whereas each published record has a UID.
+func (c *Cluster) IsTooOld() bool {
+	isMissing := func(feature string) bool { return !c.Knows(feature) }
+	return c.UID != "" && slices.ContainsFunc(requiredFeatures, isMissing)
+}

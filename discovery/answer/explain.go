@@ -98,7 +98,7 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 	out.NoAddress = !isSimulated && !ex.decision.resolves() && ex.lastResort == nil
 
 	if q.As != "" {
-		out.Access, err = explainAccess(name.entry, q.As, *s.records)
+		out.Access, err = explainAccess(name.entry, q.As)
 		if err != nil {
 			return nil, err
 		}

@@ -112,15 +112,10 @@ func (c *Client) setAffinity(d *Decision) {
 }
 
 // explainAccess returns whether each export admits the client that text names: see Question.As.
-func explainAccess(e *discovery.Entry, text string, records []*discovery.Cluster) (all []Access, _ error) {
+func explainAccess(e *discovery.Entry, text string) (all []Access, _ error) {
 	client, err := access.ParseClient(text)
 	if err != nil {
 		return nil, questionErrorf("as %.255q %v", text, err)
-	}
-
-	// If the client's cluster does not identify its clients, exporters learn only the cluster.
-	if from := discovery.FindCluster(records, client.Cluster); from != nil && !from.Knows(discovery.Identifying) {
-		client = access.Client{Cluster: client.Cluster, Unidentified: access.Disabled}
 	}
 
 	for _, c := range e.Candidates {

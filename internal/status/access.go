@@ -12,7 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
-// checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
+// checkRevocations reports this watcher's revoked certificate, and the active revocations.
 func (f *findings) checkRevocations() {
 	if f.state.OwnRevoked != nil {
 		f.add(finding.CertificateRevoked, f.Cluster, "issue new certificates with `isthmus connect` or `isthmus pki issue`",
@@ -23,20 +23,6 @@ func (f *findings) checkRevocations() {
 	}
 	f.note(finding.RevocationsActive, f.Cluster, "certificates that are issued later are valid", "revoked: %s",
 		finding.JoinFirst(f.Revoked))
-	if old := f.clustersWithout(discovery.Revocable); len(old) > 0 {
-		f.add(finding.RevocationNotEnforced, old[0], "upgrade each of them, or replace the root CA",
-			"too old to enforce revocations, so revoked certificates still work there: %s", finding.JoinFirst(old))
-	}
-}
-
-// clustersWithout returns the clusters that are too old for a feature.
-func (f *findings) clustersWithout(feature string) (old []string) {
-	for _, c := range *f.state.Table.Records() {
-		if !c.Knows(feature) {
-			old = append(old, c.Name)
-		}
-	}
-	return old
 }
 
 // checkIsolation reports the exports that security.isolateNamespaces would restrict.
@@ -56,8 +42,6 @@ const staleListAfter = 30 * time.Second
 // checkClientRules reports rules for namespaces that no Pod can match, and rules that are not enforced.
 func (f *findings) checkClientRules() {
 	var needed, audited []string // services that need the identity of local clients; local ones in audit mode
-	old := map[string]bool{}     // clusters that local rules name, and that cannot identify Pods
-	records := *f.state.Table.Records()
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		for _, c := range e.Candidates {
 			if len(c.Service.Clients) == 0 {
@@ -69,12 +53,6 @@ func (f *findings) checkClientRules() {
 				needed = append(needed, name)
 			case c.Cluster == f.Cluster && p.Audit:
 				audited = append(audited, name)
-			case c.Cluster == f.Cluster:
-				for _, remote := range records {
-					if !remote.Knows(discovery.Identifying) && p.NeedsIdentity(remote.Name) {
-						old[remote.Name] = true
-					}
-				}
 			}
 		}
 		return true
@@ -92,10 +70,6 @@ func (f *findings) checkClientRules() {
 			"the list of Pods is %s old. New Pods cannot use %s, and after %s (security.keepIdentities) none can",
 			time.Since(confirmed).Round(time.Second), finding.JoinFirst(needed), f.state.KeepIdentities)
 	}
-	if names := slices.Sorted(maps.Keys(old)); len(names) > 0 {
-		f.note(finding.PodIdentityUnsupported, names[0], "upgrade them",
-			"too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))
-	}
 	if len(audited) > 0 {
 		remedy := f.installation().WithTunnel("see who would be refused with `isthmus calls`, then remove security.auditClients")
 		f.note(finding.AuditMode, f.Cluster, remedy, "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
@@ -108,7 +82,7 @@ var identityRemedies = map[string]string{
 	access.Ambiguous: "look for Pods that are starting on the clients' node, and for a shortage of Pod addresses there",
 	access.Unknown:   "check that the clients are Pods outside the host network, and that their kubelet reports new Pods promptly",
 	access.Node:      "move the clients off the host network, and check for masquerading with `isthmus test`",
-	access.Disabled:  "upgrade Isthmus, and let the watchers list Pods",
+	access.Disabled:  "let the watchers list Pods",
 }
 
 // checkIdentityGaps reports the clients that have lately waited for their identity, or were refused for lack of one. Only an outdated

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
@@ -137,26 +136,13 @@ func (f *findings) checkSeeds() {
 	}
 }
 
-// checkVersions reports clusters that are too old for what this one may publish after its next upgrade.
+// checkVersions reports each remote cluster that runs a build from before c04442a2. The local cluster's record says nothing
+// about this watcher: it may be a predecessor's, until the leader has published again.
 func (f *findings) checkVersions() {
-	if local := discovery.FindCluster(*f.state.Table.Records(), f.Cluster); local == nil || !local.Knows(discovery.Tolerant) {
-		return
-	}
-	for _, name := range f.clustersWithout(discovery.Tolerant) {
-		f.note(finding.OlderVersion, name,
-			"upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them",
-			"%s runs an older version", name)
-	}
-}
-
-// checkPriorities reports the clusters whose clients ignore what the owner of a service has said about its failover.
-func (f *findings) checkPriorities() {
-	names, old := f.findIgnored(discovery.Prioritizing, func(s discovery.Failover) bool {
-		return s.Priority > 0 || s.Delay > 0 || s.CloseAfter > 0
-	})
-	if len(names) > 0 {
-		f.add(finding.PriorityNotFollowed, old[0],
-			"upgrade each of them. Until then, their clients go to the nearest cluster, and their own exports have priority 0",
-			"too old to follow the priority, failover delay or close-after of %s: %s", finding.JoinFirst(names), finding.JoinFirst(old))
+	for _, c := range *f.state.Table.Records() {
+		if c.Name != f.Cluster && c.IsTooOld() {
+			f.add(finding.OlderVersion, c.Name, "upgrade it: first to commit c04442a2, by that commit's manual, and then to this version",
+				"%s runs a version that is too old, and may ignore revocations", c.Name)
+		}
 	}
 }

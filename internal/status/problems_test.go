@@ -92,11 +92,9 @@ func TestStatusSeverity(t *testing.T) {
 		},
 		"a cluster that was not upgraded": {
 			func(s *fakeState) {
-				west := *discovery.FindCluster(*s.table.Records(), "west")
-				west.Version, west.Features = "v2", discovery.Features()
-				s.table.Apply("west", discovery.Update{Cluster: &west}, discovery.Version{Epoch: 3, Seq: 8})
+				s.table.Apply("east", discovery.Update{Cluster: &discovery.Cluster{Name: "east", UID: "e"}}, discovery.Version{Epoch: 2})
 			},
-			"east runs an older version", "upgrade it", true,
+			"east runs a version that is too old, and may ignore revocations", "first to commit c04442a2", false,
 		},
 		"one of two relays restarts": {
 			func(s *fakeState) {

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
@@ -67,19 +66,5 @@ func (f *findings) checkRelayedPaths() {
 			add(finding.RelayedPathDown, c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect,
 				"the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
 		}
-	}
-}
-
-// checkRelayVersions reports the clusters that cannot reach private ones.
-func (f *findings) checkRelayVersions() {
-	var private []string
-	for _, c := range f.Clusters {
-		if len(c.Via) > 0 {
-			private = append(private, c.Name)
-		}
-	}
-	if old := f.clustersWithout(discovery.Relayed); len(private) > 0 && len(old) > 0 {
-		f.note(finding.RelayUnsupported, f.Cluster, "upgrade them. They keep working with all other clusters",
-			"clusters need an upgrade to reach the private clusters (%s): %s", finding.JoinFirst(private), finding.JoinFirst(old))
 	}
 }
