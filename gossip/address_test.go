@@ -62,8 +62,8 @@ func TestAddressesAreAnnounced(t *testing.T) {
 	})
 }
 
-// TestMetadataFitsOlderVersions: they refuse a member with more than 64 bytes.
-func TestMetadataFitsOlderVersions(t *testing.T) {
+// TestMetadataSize: c04442a2 refuses a member with more than 64 bytes.
+func TestMetadataSize(t *testing.T) {
 	var many []netip.AddrPort
 	for i := range maxSeedAddrs {
 		many = append(many, onGossipPort(fmt.Sprintf("10.0.0.%d 2001:db8::%[1]d", i+1))...)

@@ -102,7 +102,7 @@ func (p *Pool) findSelfAmongSeeds(ctx context.Context) (own netip.AddrPort, ok b
 // but the advertised one.
 //
 // It returns when ctx ends, or when the name no longer has the advertised address. The caller must then rejoin with a
-// new one, because watchers of older versions do not dial alternates.
+// new one, because memberlist cannot change a live member's address.
 func (p *Pool) followAddresses(ctx context.Context, own *ownAddrs) {
 	for {
 		wait := addressCheckInterval

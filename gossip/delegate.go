@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxMeta bounds a member's metadata, which has its alternate addresses. Do not raise it: all released versions
-	// refuse a member that has more.
+	// maxMeta bounds a member's metadata, which has its alternate addresses. Do not raise it: c04442a2 refuses a
+	// member that has more.
 	maxMeta = 64
 
 	// protocol is memberlist's protocol version that all members speak. 2 is its

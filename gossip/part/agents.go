@@ -11,8 +11,8 @@ import (
 )
 
 // A watcher, which reads the configuration, sends the import rules (see import.go) to the agents that serve DNS in its
-// cluster. An agent may be older than its watcher, so the rules are sent twice: completely as JSON, and in the protobuf
-// fields that every release reads. The fields never accept more than the JSON, so a restriction also holds on old agents.
+// cluster. A newer watcher may have rules that its agents do not know, so the rules are sent twice: completely as JSON, and
+// in protobuf fields, on which agents fall back, also those of c04442a2. The fields never accept more than the JSON.
 // The exception is a pattern of Allow or Deny that an agent cannot parse: see decodeImportFields.
 
 // maxImportJSON bounds the JSON form, in bytes. A longer one would not fit in a message, so only the fields are sent.
@@ -41,7 +41,7 @@ func encodeRule(r ImportRule) *wire.ImportRule {
 	}
 
 	// This guards against a field that is added to ImportRule, but not to the protobuf form. Such a field stays set in rest.
-	// An old agent could not apply that restriction, so it must accept nothing.
+	// An agent that falls back on the fields, as c04442a2 would, could not apply that restriction, so it must accept nothing.
 	rest := r
 	rest.Clusters, rest.Namespaces, rest.Services, rest.Bytes, rest.NoAliases = nil, nil, 0, 0, false
 	if !reflect.ValueOf(rest).IsZero() {
@@ -65,6 +65,7 @@ func DecodeImport(w *wire.Import) (*Import, error) {
 }
 
 // decodeImportJSON returns the rules, if the JSON is present and this release understands all of it.
+// Stored data: the snapshots of early builds have no JSON.
 func decodeImportJSON(text string) (im *Import, ok bool) {
 	if text == "" || len(text) > maxImportJSON {
 		return nil, false

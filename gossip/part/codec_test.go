@@ -109,14 +109,14 @@ func TestDrainedCounts(t *testing.T) {
 }
 
 func TestMaxRequests(t *testing.T) {
-	// A record with priority 2, as versions without the field write it.
-	const older = "\x0a\x04shop\x12\x03web\x18\x01\xea\x01\x02\x08\x02"
-	s, err := DecodeService("web.shop", []byte(older))
+	// A record with priority 2, and no limit.
+	const unlimited = "\x0a\x04shop\x12\x03web\x18\x01\xea\x01\x02\x08\x02"
+	s, err := DecodeService("web.shop", []byte(unlimited))
 	require.NoError(t, err)
 	require.Equal(t, &discovery.Failover{Priority: 2}, s.Failover)
 	encoded, err := EncodeService(s)
 	require.NoError(t, err)
-	require.Equal(t, older, string(encoded), "a record without a limit does not grow")
+	require.Equal(t, unlimited, string(encoded), "a record without a limit does not grow")
 
 	for sent, want := range map[uint32]uint32{20: 20, math.MaxUint32: discovery.MaxRequestsPerEndpoint} {
 		s.Failover.MaxRequests = sent

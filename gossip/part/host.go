@@ -15,7 +15,7 @@ import (
 // This file encodes the record of a published host: a DNS name, such as an Ingress's, that Isthmus' name servers resolve
 // for clients outside the clusterset. discovery.Host explains the fields.
 
-// HostKey returns the key of a host's record. Older releases relay such records without decoding them.
+// HostKey returns the key of a host's record.
 func HostKey(k discovery.HostKey) string { return "h/" + k.Namespace + "/" + k.Name }
 
 // ParseHostKey is the inverse of HostKey. ok is false for other records.

@@ -80,7 +80,7 @@ func TestOldAgentsAcceptNoMore(t *testing.T) {
 		}
 		w := im.Encode()
 		require.True(t, accepts(w), field.Name)
-		w.Json = "" // the first release
+		w.Json = "" // as for rules beyond maxImportJSON
 		old, err := DecodeImport(w)
 		require.NoError(t, err)
 		require.True(t, reflect.DeepEqual(im.Rules, old.Rules) || !accepts(w), field.Name)

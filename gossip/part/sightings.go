@@ -18,7 +18,7 @@ import (
 // combine the sightings of all clusters with their own checks. This file encodes the one record that has all sightings
 // of a cluster. Package sighting explains the fields.
 
-// SightingsKey is the key of the sightings record. Older releases relay the record without decoding it.
+// SightingsKey is the key of the sightings record.
 const SightingsKey = "o"
 
 // EncodeSightings returns the record of a report.

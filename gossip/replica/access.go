@@ -54,7 +54,7 @@ type accessState struct {
 	savedLines []string    // the result of accessLines at the last successful write
 
 	areMembersRestored bool // restoreMembersOnce has succeeded
-	predatesLedger     bool // no text was stored at the start, as after an upgrade from a release without a ledger
+	predatesLedger     bool // no text was stored at the start: see restoreMembersOnce
 }
 
 // RestoreAccess loads the access state from storage, where Run then saves its changes. Call it after RememberIn,

@@ -20,8 +20,8 @@ func (s *fakeAccessStore) UpdateAccess(_ context.Context, update func(string) st
 	return nil
 }
 
-// TestKnownClustersAreExcusedAfterFailedRead starts a watcher for the first time after an upgrade from a release without
-// a ledger, while the known clusters cannot be read.
+// TestKnownClustersAreExcusedAfterFailedRead starts a watcher while the known clusters cannot be read.
+// Stored data: early builds kept no ledger.
 func TestKnownClustersAreExcusedAfterFailedRead(t *testing.T) {
 	r, memory, stored := newOffline(t, "west"), &fakeMemory{}, &fakeAccessStore{}
 	memory.set(true, "east")

@@ -84,7 +84,7 @@ func TestSilentTwin(t *testing.T) {
 		"earlier claim":                  {`tenure 500 "green"`, since, false, false},
 		"name was handed over":           {`tenure 500 "green"`, since + store.RetireStep, true, true},
 		"published before it met a peer": {`tenure 2000 "green"`, since + store.RetireStep, true, false},
-		"older release":                  {"", 0, false, false},
+		"stored head without tenure":     {"", 0, false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -73,8 +73,8 @@ func (r *Replica) restoreMembersOnce(ctx context.Context, stored storedAccess) {
 			r.unlisted.seenAt[cluster] = time.Now()
 		}
 
-		// A certificate from an invitation is refused after its deadline, unless the ledger has recorded its use. Clusters that
-		// joined before there was a ledger have no such record.
+		// A certificate from an invitation is refused after its deadline, unless the ledger has recorded its use.
+		// Stored data: early builds kept no ledger, so the clusters that they knew have no such record.
 		if r.access.predatesLedger {
 			r.config.Identity.Ledger().Excuse(known)
 		}

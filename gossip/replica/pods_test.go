@@ -144,9 +144,10 @@ func TestTunnelsAreNotCountedAsAgents(t *testing.T) {
 func TestTunnelLeavesWatcherWithoutPods(t *testing.T) {
 	p, current, copied := newPKI(t), pods.NewIndex(), pods.NewIndex()
 	current.SetState(pods.State{Confirmed: time.Now()})
-	older, newer := (&network{}).start(t, p, "w0.west", "west"), (&network{pods: current}).start(t, p, "w1.west", "west")
+	withoutPods, withPods := (&network{}).start(t, p, "w0.west", "west"), (&network{pods: current}).start(t, p, "w1.west", "west")
 	s, err := NewSubscriber(SubscriberConfig{
-		Watchers: []string{older.peer.Addr, newer.peer.Addr}, Identity: p.Identity("west", trust.Tunnel), Table: discovery.NewTable(), Pods: copied,
+		Watchers: []string{withoutPods.peer.Addr, withPods.peer.Addr},
+		Identity: p.Identity("west", trust.Tunnel), Table: discovery.NewTable(), Pods: copied,
 	})
 	require.NoError(t, err)
 	follow(t, s)

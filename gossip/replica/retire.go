@@ -53,7 +53,7 @@ type Retired struct {
 	Services int    // how many services and hosts the cluster published last
 	Already  bool   // no cluster had to be retired or brought back; a handover may still have signed a new head
 	Reused   bool   // the name was retired before, and a cluster has it again
-	Alive    bool   // Look has found that the cluster sends heartbeats; an older watcher does not say
+	Alive    bool   // Look has found that the cluster sends heartbeats
 	Instance string // tells apart clusters that declare the same UID
 }
 

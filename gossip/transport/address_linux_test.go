@@ -49,7 +49,7 @@ func TestAdvertisedAddressIsLost(t *testing.T) {
 	}{
 		"refused":                        {host: "lb.example.net"},
 		"leads nowhere":                  {host: "lb.example.net", accept: true},
-		"only a seed has the second one": {host: "127.0.0.1"}, // also the case of an older version
+		"only a seed has the second one": {host: "127.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -48,7 +48,7 @@ func (k kind) String() string {
 	case kindStream:
 		return "stream"
 	case kindIdentify:
-		return "ask" // released versions use this label in isthmus_transport_dials_total, so it must stay
+		return "ask" // c04442a2 has this label in isthmus_transport_dials_total, so it must stay
 	}
 	return fmt.Sprintf("kind %d", byte(k))
 }
@@ -130,7 +130,7 @@ type helloReply struct {
 	name string // the responding member
 
 	// reason says why the connection is refused. With codeOK it is empty, or warns the dialer that another process uses
-	// its member name (see package duplicate). Older versions ignore that warning.
+	// its member name (see package duplicate).
 	reason string
 }
 

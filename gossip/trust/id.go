@@ -29,8 +29,8 @@ const (
 	Tunnel  Role = "tunnel"
 )
 
-// Roles returns the roles for which each cluster has a certificate. Agent is last because every release knows that role. If
-// certificates are written in this order, a truncated list lacks the agent's, which a reader of any release notices.
+// Roles returns the roles for which each cluster has a certificate. Stored data: the invitations of early builds lack the
+// tunnel's. So Agent is last: a truncated list in this order lacks the agent's certificate, which readers notice.
 func Roles() []Role { return []Role{Watcher, Tunnel, Agent} }
 
 // String returns the SPIFFE ID's URI.

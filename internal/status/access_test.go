@@ -14,14 +14,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
-// TestIdentityGapsOfTunnelPods: two Pods report the same refusals, and a third runs an older release.
+// TestIdentityGapsOfTunnelPods: two Pods report the same refusals, and the report of a third cannot be read.
 func TestIdentityGapsOfTunnelPods(t *testing.T) {
 	var recovered atomic.Bool
 	state := newFakeState()
-	for _, current := range []bool{true, true, false} {
+	for _, isReadable := range []bool{true, true, false} {
 		pod := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch {
-			case r.URL.Path == "/identity-gaps" && !current:
+			case r.URL.Path == "/identity-gaps" && !isReadable:
 				http.NotFound(w, r)
 			case r.URL.Path == "/identity-gaps" && !recovered.Load():
 				_, _ = io.WriteString(w, `[{"cluster":"east","cause":"stale","refused":true,"service":"db.shop"}]`)

@@ -129,7 +129,7 @@ func (f *findings) checkOutdatedTunnels() {
 			"but subsets find no new Pods, and client rules deny Pods that cannot be identified", finding.JoinFirst(pods), oldest)
 }
 
-// checkRemoteTunnels reports remote clusters that cannot use the local tunnel. Older releases only see a missing gateway.
+// checkRemoteTunnels reports remote clusters that cannot use the local tunnel.
 func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*discovery.Cluster) {
 	var names []string
 	for _, c := range records {

@@ -39,7 +39,7 @@ func TestFreshObservers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ages := heartbeatAges{
 			"fresh": 0, "late": 14 * time.Second, "silent": sighting.FreshFor - readEvery,
-			"behind": 0, "leaderless": 0, "local": 0, "older": 0,
+			"behind": 0, "leaderless": 0, "local": 0, "unreported": 0,
 		}
 		reports := sighting.Reports{}
 		for _, cluster := range []string{"archived", "behind", "fresh", "late", "leaderless", "local", "silent"} {

@@ -98,7 +98,7 @@ type Cluster struct {
 	ServiceCidrs [][]byte               `protobuf:"bytes,6,rep,name=service_cidrs,json=serviceCidrs,proto3" json:"service_cidrs,omitempty"`
 	GatewaySets  []*GatewaySet          `protobuf:"bytes,7,rep,name=gateway_sets,json=gatewaySets,proto3" json:"gateway_sets,omitempty"`
 	Version      string                 `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`   // of the program that wrote this record
-	Features     []string               `protobuf:"bytes,9,rep,name=features,proto3" json:"features,omitempty"` // what that program understands beyond the first release
+	Features     []string               `protobuf:"bytes,9,rep,name=features,proto3" json:"features,omitempty"` // what that program supports; c04442a2 needs its nine names
 	// The owner wants no clients from anywhere while another cluster can serve.
 	Drained bool       `protobuf:"varint,10,opt,name=drained,proto3" json:"drained,omitempty"`
 	Tunnel  []*Gateway `protobuf:"bytes,11,rep,name=tunnel,proto3" json:"tunnel,omitempty"` // where other clusters' tunnels reach this one's
@@ -1831,7 +1831,8 @@ type Head struct {
 	Leaderless bool `protobuf:"varint,14,opt,name=leaderless,proto3" json:"leaderless,omitempty"`
 	// Tells apart clusters that declare the same uid, as in Cluster. It counts only with tenure.
 	Instance string `protobuf:"bytes,15,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The epoch in which this instance took the name. 0: the publisher is older, and the higher epoch wins.
+	// The epoch in which this instance took the name. c04442a2 needs it to tell twins apart. Stored data: the heads of early
+	// builds have 0, and the higher epoch wins.
 	Tenure        uint64 `protobuf:"varint,16,opt,name=tenure,proto3" json:"tenure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2714,7 +2715,7 @@ func (x *Recent) GetWanted() []uint32 {
 type Digests struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Digests []*Digest              `protobuf:"bytes,1,rep,name=digests,proto3" json:"digests,omitempty"`
-	// A hash of the sender's records. A peer with other ones sends its own. Absent: the sender is older, or does not compare them.
+	// A hash of the sender's records. A peer with other ones sends its own. Absent: this message does not compare them.
 	Records       *uint64 `protobuf:"fixed64,2,opt,name=records,proto3,oneof" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3587,7 +3588,7 @@ func (x *HeadsRequest) GetCluster() string {
 type SubscribeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`         // the agent's node name, for the watcher's log
-	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"` // what the agent understands beyond the first release
+	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"` // what the agent supports, as in Cluster
 	Batches       bool                   `protobuf:"varint,3,opt,name=batches,proto3" json:"batches,omitempty"`  // always set: a watcher of c04442a2 sends no Batch without it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3897,7 +3898,7 @@ type GatewayStates struct {
 	// already has states keeps them.
 	Preliminary bool `protobuf:"varint,3,opt,name=preliminary,proto3" json:"preliminary,omitempty"`
 	// The watcher sends a verdict for each cluster that it knows. An agent then keeps the failures that an earlier watcher has
-	// found, until this one has checked them.
+	// found, until this one has checked them. Without it, an agent drops all verdicts, also one of c04442a2.
 	HasVerdicts   bool `protobuf:"varint,4,opt,name=has_verdicts,json=hasVerdicts,proto3" json:"has_verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4703,7 +4704,7 @@ type Viewer struct {
 	// one, separated by spaces; at most 64 KiB.
 	Taken                 string  `protobuf:"bytes,8,opt,name=taken,proto3" json:"taken,omitempty"`
 	RequireTunnel         bool    `protobuf:"varint,9,opt,name=require_tunnel,json=requireTunnel,proto3" json:"require_tunnel,omitempty"`                            // security.requireTunnel
-	Access                *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                                               // absent: the watcher is older, and the agent keeps what it has
+	Access                *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                                               // c04442a2 needs it in each message. Stored data: the snapshots of early builds lack it
 	CloseDenied           bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`                                 // security.closeDenied
 	AccessLog             string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`                                        // security.accessLog
 	KeepIdentitiesSeconds uint32  `protobuf:"varint,13,opt,name=keep_identities_seconds,json=keepIdentitiesSeconds,proto3" json:"keep_identities_seconds,omitempty"` // security.keepIdentities; 0: the default

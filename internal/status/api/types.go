@@ -62,7 +62,7 @@ type Status struct {
 	Revoked []string `json:"revoked,omitempty"`
 	// Reachable reports whether remote clusters can connect to this one; absent while that is not known, and in a private cluster.
 	Reachable *bool `json:"reachable,omitempty"`
-	// DNS is absent while the watcher is not ready. Older watchers omit it.
+	// DNS is absent while the watcher is not ready.
 	DNS *DNS `json:"dns,omitempty"`
 	// Problems are sorted by severity; empty if the clusterset is healthy.
 	Problems []Problem `json:"problems"`
@@ -130,7 +130,7 @@ func (s *Status) Silent(c *Cluster) time.Duration {
 
 // Problem is something that is wrong, and what to do about it.
 type Problem struct {
-	// Code is stable, unlike the texts. Older watchers omit it.
+	// Code is stable, unlike the texts.
 	Code finding.Code `json:"code,omitempty"`
 	// Cluster is the affected cluster.
 	Cluster string `json:"cluster"`
@@ -167,9 +167,9 @@ type Cluster struct {
 	Instance string `json:"instance,omitempty"` // tells apart clusters that declare the same uid
 	Network  string `json:"network,omitempty"`
 	Locality string `json:"locality,omitempty"`
-	// Version is that of the watcher that publishes; absent for the first release, which doesn't say.
+	// Version is that of the watcher that publishes. Stored data: the records of early builds have none.
 	Version string `json:"version,omitempty"`
-	// Features are what the cluster understands beyond the first release.
+	// Features are what the cluster supports. The CLI of c04442a2 needs them, for example to drain a cluster.
 	Features []string `json:"features,omitempty"`
 	// Via are the relays of a private cluster, and Relay reports that it is one.
 	Via   []string `json:"via,omitempty"`
@@ -191,7 +191,7 @@ type Cluster struct {
 	Gateways     int     `json:"gateways"` // in its sets, and up to 1,024 of its services; not the tunnel
 	// Checked has the health of these gateways. It is absent for the local cluster and for one without gateways.
 	Checked *Checked `json:"checked,omitempty"`
-	// State is one of the constants below, and Reason says why it is not up. Older watchers omit both.
+	// State is one of the constants below, and Reason says why it is not up.
 	State  string `json:"state,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }

@@ -43,7 +43,7 @@ func TestResultsAreSampled(t *testing.T) {
 	}{
 		"a Pod that routes requests":    {requests, "[" + row + "]", 1},
 		"one that does not is not read": {`[{"service":"a.shop","calls":1}]`, "[" + row + "]", 0},
-		"an older release":              {requests, "", 0},
+		"its results cannot be read":    {requests, "", 0},
 		"too many rows":                 {requests, "[" + strings.Repeat("{},", 50_000) + row + "]", 0},
 		"implausible rows": {requests, "[" + strings.Join([]string{
 			row, "{}", `{"service":"a.shop","requests":5}`, rowWith(`"requests":1e308`), rowWith(`"errors":-1`), rowWith(`"shed":-1`),
@@ -89,7 +89,7 @@ func TestSuccessesDisproveFaults(t *testing.T) {
 	}
 }
 
-func TestCountersDisproveFaultsOfOlderTunnels(t *testing.T) {
+func TestCountersDisproveFaultsWithoutResults(t *testing.T) {
 	c := newCollector()
 	for errors, wantFaults := range map[float64]int{1: 0, 8: 1} {
 		r := &Snapshot{Faults: []report.Fault{{Service: "user.production", Port: 80, Cluster: "east"}}}

@@ -96,7 +96,7 @@ func (c *Collector) dropDisproved(r *Snapshot, current map[rates.Key]rates.Rates
 		case hasResults[f.Service]:
 			return working[measured.Backend{Service: f.Service, Subset: f.Subset, Port: f.Port, Cluster: f.Cluster}]
 		}
-		// Tunnel Pods of older releases have only counters, which do not tell subsets apart.
+		// Results are limited to report.MaxTrafficRows, and a read may fail. That leaves the counters, which do not tell subsets apart.
 		rate := current[rates.Key{Service: f.Service, From: c.Cluster, To: f.Cluster}]
 		return f.Subset == "" && rate.Requests > 2*rate.Errors
 	})

@@ -50,7 +50,7 @@ func (c *Collector) followIncidents(ctx context.Context) {
 // ReadIncidents reads the small reports once. A Pod that does not respond is waited for only once.
 func (c *Collector) ReadIncidents(ctx context.Context) {
 	pods := c.Pods()
-	faults, failed := report.Faults.Gather(ctx, c.Client, pods) // the oldest of these reports
+	faults, failed := report.Faults.Gather(ctx, c.Client, pods)
 	pods = without(pods, failed)
 	moves, _ := report.Moves.Gather(ctx, c.Client, pods)
 	blocked, _ := report.BlockedPorts.Gather(ctx, c.Client, pods)

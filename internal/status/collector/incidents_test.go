@@ -24,7 +24,7 @@ func TestMissedReportEndsNoMove(t *testing.T) {
 	})
 }
 
-// TestIncidentsOfAllPods: one of the Pods has an older release, without these reports.
+// TestIncidentsOfAllPods: the reports of one of the Pods cannot be read.
 func TestIncidentsOfAllPods(t *testing.T) {
 	reports := map[string]string{"/faults": "[]", "/moves": `[{"kind": "shift", "from": "west"}]`, "/blocked-ports": `[{"port": 80}]`}
 	c := newCollector(tunnelPod(t, nil), tunnelPod(t, reports))

@@ -70,7 +70,7 @@ type Subscriber struct {
 	view        atomic.Pointer[discovery.Viewer]
 	gateways    atomic.Pointer[discovery.GatewayStates]
 	members     atomic.Pointer[stream.Members] // all endpoints of large local headless services; nil: not known
-	unlisted    atomic.Pointer[[]string]       // the clusterset's clusters that are not in the table; nil with an older watcher
+	unlisted    atomic.Pointer[[]string]       // the clusterset's clusters that are not in the table; nil: not known
 	forgetAfter atomic.Int64                   // the time.Duration for which an unreachable cluster is kept
 
 	pendingMembers  *stream.Members // the chunks of an incomplete message; owned by handleMessage
@@ -133,7 +133,8 @@ func (s *Subscriber) IsMember(cluster string) bool {
 		return true
 	}
 
-	// An older watcher does not name the members that it keeps out of the table, so any unknown cluster may be one.
+	// Until a watcher has named the members that it keeps out of the table, any unknown cluster may be one. Stored data: the
+	// snapshots of early builds do not name them.
 	if unlisted == nil {
 		return h == nil
 	}

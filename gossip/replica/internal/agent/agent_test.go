@@ -160,7 +160,7 @@ func TestUnknownImportRulesCostOnlyThemselves(t *testing.T) {
 	require.False(t, s.store.Accepts("prod"))
 }
 
-// TestSnapshotWithUnknownPatterns: an older agent, after a rollback, goes on with the copy of the newer one.
+// TestSnapshotWithUnknownPatterns: after a rollback, an agent goes on with the snapshot of a newer build.
 func TestSnapshotWithUnknownPatterns(t *testing.T) {
 	identity, dir := parttest.Identity(t, "west", trust.Agent), t.TempDir()
 	s := subscriberWithParts(t, identity, dir, parttest.Owns(t, "west", &wire.Head{Epoch: 1, Seq: 1}, parttest.Service("user", 3)))

@@ -22,7 +22,7 @@ import (
 // which has its version, and usually the records that have changed. The other messages are the watcher's own
 // observations and settings. Each change that the snapshot on disk must have sets Subscriber.isSnapshotDirty.
 //
-// A watcher of another release may use formats that this agent cannot decode. Subscriber.decoding notes for each announced
+// A watcher of a later release may use formats that this agent cannot decode. Subscriber.decoding notes for each announced
 // cluster whether that has happened, so that finishSync can tell whether the table is complete.
 
 // maxForgetSeconds is a hundred years, which fits a time.Duration.
@@ -240,8 +240,8 @@ func (s *Subscriber) setRules(w *wire.Viewer) error {
 	return nil
 }
 
-// setAccess applies the watcher's revocations, and its list of member clusters that are not in the table. An older
-// watcher sends neither, so a is nil. The list then becomes unknown, but the known revocations stay.
+// setAccess applies the watcher's revocations, and its list of member clusters that are not in the table.
+// Stored data: the snapshots of early builds have neither, so a is nil. The list is then unknown, but the known revocations stay.
 func (s *Subscriber) setAccess(a *wire.Access) {
 	if a == nil {
 		s.unlisted.Store(nil)

@@ -52,7 +52,7 @@ func (t *tally) countRefusal(err error)   { t.withLock(func() { t.counts.Refused
 func (t *tally) countPull(result string)  { t.withLock(func() { t.counts.Pulls[result]++ }) }
 func (t *tally) setLastSeen(at time.Time) { t.withLock(func() { t.counts.Heard = at }) }
 
-// decodeResults tracks which clusters' data can be decoded, because a watcher of another release may use other formats for
+// decodeResults tracks which clusters' data can be decoded, because a watcher of a later release may use other formats for
 // versions, hashes or signatures. finishSync reads it to decide whether the table is complete.
 type decodeResults struct {
 	mu sync.Mutex

@@ -131,7 +131,7 @@ func TestLargeChangeIsEncodedOnce(t *testing.T) {
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*proto.Size(a)))
 }
 
-// TestRelayWithoutRoute is about those of the last release, and of small clustersets.
+// TestRelayWithoutRoute is about the unrouted messages of small clustersets.
 func TestRelayWithoutRoute(t *testing.T) {
 	told := func(x *Exchange, n *parttest.Network[rpc.Peer], sender string, msg []byte) (siblings, others []string) {
 		x.HandleMessage(sender, msg)

@@ -46,7 +46,7 @@ type reachState struct {
 	lastFailure Failure // its Cluster could not connect to us
 }
 
-// checkReach asks one random remote watcher after another to dial back, until ctx ends. Older releases do not reply.
+// checkReach asks one random remote watcher after another to dial back, until ctx ends.
 func (x *Exchange) checkReach(ctx context.Context) {
 	for backoff.Sleep(ctx, reachRetry*3/4+rand.N(reachRetry/2)) { // ±25 % of jitter
 		x.requestDialBackIfDue()

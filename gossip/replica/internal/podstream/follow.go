@@ -46,7 +46,7 @@ func Follow(ctx context.Context, dial func() (*grpc.ClientConn, error), index *p
 		}
 
 		switch {
-		case status.Code(err) == codes.Unimplemented: // the watcher does not identify Pods, or its release is too old
+		case status.Code(err) == codes.Unimplemented: // the watcher does not identify Pods
 			disableIfExpired(index)
 		case ctx.Err() == nil && !errors.Is(err, errNoList):
 			onError(rpc.PlainError(err))

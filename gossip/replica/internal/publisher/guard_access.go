@@ -15,7 +15,7 @@ import (
 // (guard.go). But the tunnel authorizes connections by the published record, so any access that the source has
 // withdrawn must disappear from that record at once.
 
-// closedAddr is a link-local address that RFC 3927 reserves. Tunnels of all releases refuse to connect to it.
+// closedAddr is a link-local address that RFC 3927 reserves. Tunnels refuse to connect to it, also those of c04442a2.
 var closedAddr = netip.MustParseAddr("169.254.0.0")
 
 // heldRecord returns the record to publish while the guard holds the loss of a service. desiredValue is the source's
@@ -82,7 +82,7 @@ func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 
 // closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
-// it. It uses only fields that older tunnels obey:
+// it. No field says that, so it uses those that tunnels obey, also those of c04442a2:
 //
 //   - A tunnel connects to the first cluster IP, so that becomes closedAddr.
 //   - A tunnel also connects to an endpoint that a client names, so the endpoints lose their host names.

@@ -57,8 +57,8 @@ func (n *Name) checkMayPublish() error {
 	}
 
 	// The local cluster has published before. If a clone has the name, we continue for the local agents, which is
-	// harmless because remote clusters refuse our heads. If a twin has it, we must stop: watchers of older releases
-	// cannot tell twins apart, and would accept our heads.
+	// harmless because remote clusters refuse our heads. If a twin has it, we must stop: our heads have its uid, so
+	// remote clusters would accept them as soon as they miss its heartbeats.
 	return n.takenByTwin()
 }
 

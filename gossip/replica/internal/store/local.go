@@ -23,8 +23,8 @@ func (id ClusterID) InstanceID() string { return cmp.Or(id.Instance, id.UID) }
 
 // Owns reports whether a head with the cluster's name comes from that cluster.
 func (id ClusterID) Owns(h *part.Head) bool {
-	isOfOlderRelease := h.Tenure == 0 // such a head does not name its instance
-	return h.Uid == id.UID && (isOfOlderRelease || TenureOf(h.Head).Instance == id.InstanceID())
+	lacksInstance := h.Tenure == 0 // Stored data: the heads of early builds have neither a tenure nor an instance.
+	return h.Uid == id.UID && (lacksInstance || TenureOf(h.Head).Instance == id.InstanceID())
 }
 
 // Local returns the local cluster's ID, or the zero value before [Store.SetLocal].

@@ -65,8 +65,8 @@ func checkTwin(current *state, h *part.Head) error {
 // SameCluster reports whether two heads of one name come from the same cluster.
 func SameCluster(a, b *wire.Head) bool { return a.Uid == b.Uid && !areTwins(a, b) }
 
-// areTwins reports whether two heads of one name come from twins. Older releases publish no tenure, and cannot be told
-// apart.
+// areTwins reports whether two heads of one name come from twins. Stored data: the heads of early builds have no tenure,
+// and cannot be told apart.
 func areTwins(a, b *wire.Head) bool {
 	return a.Uid == b.Uid && a.Tenure != 0 && b.Tenure != 0 && TenureOf(a).Instance != TenureOf(b).Instance
 }

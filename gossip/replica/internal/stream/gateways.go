@@ -28,7 +28,7 @@ import (
 //
 //	Clusters         health, by cluster            replaced for each cluster in the message
 //	Hosts            resolved names, by cluster    merged: a name that the message lacks keeps its addresses
-//	Verdicts         by cluster, see verdicts.go   see inherit.go; cleared if HasVerdicts is unset, as by an older watcher
+//	Verdicts         by cluster, see verdicts.go   see inherit.go; cleared if HasVerdicts is unset, also by c04442a2
 //	Virtual, Ports   virtual IPs                   kept: they have their own message, see virtualips.go
 //
 // A message usually has only the clusters that have changed. One that is marked as whole first clears the health of all.

@@ -261,7 +261,7 @@ func TestVirtualIPsFitAMessage(t *testing.T) {
 	require.True(t, sameVirtual(all, got.Virtual))
 }
 
-// TestInvalidVirtualIPsAreNotSent: released agents refuse a whole message for one long key, or for one service too many.
+// TestInvalidVirtualIPsAreNotSent: agents skip a long key, and refuse a whole message for one service too many.
 func TestInvalidVirtualIPsAreNotSent(t *testing.T) {
 	addrs, long := []netip.Addr{netip.MustParseAddr("10.96.0.7")}, discovery.Key(strings.Repeat("x", 130)+".aaa")
 	s := west(t)

@@ -23,7 +23,7 @@ const maxInherited = 1 << 15
 
 // applyVerdicts returns an agent's verdicts, by cluster, with a message applied. before is nil if the agent has no states yet.
 func applyVerdicts(before *discovery.GatewayStates, msg *wire.GatewayStates, maxClusters int) map[string]*pathhealth.ClusterVerdict {
-	if !msg.GetHasVerdicts() { // an older watcher sends none, and so would never withdraw those that we have
+	if !msg.GetHasVerdicts() { // the states are from a snapshot, or from a watcher that has only virtual IPs so far
 		return nil
 	}
 

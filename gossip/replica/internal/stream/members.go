@@ -99,7 +99,7 @@ func updatedLists(before *Members, u *discovery.Update) memberLists {
 
 // dropUnacceptable removes and logs the members that agents would refuse: invalid ones, and those beyond maxMembers.
 func (s *Service) dropUnacceptable(lists memberLists, u *discovery.Update) {
-	// For one invalid member, agents of earlier releases refuse the whole message.
+	// Agents skip an invalid member without a log line.
 	for _, service := range u.Services {
 		if key := service.Key(); slices.ContainsFunc(lists[key], isInvalidMember) {
 			s.dedupLog.Error("members of a headless service have no names: their host name or zone is invalid", "service", key)

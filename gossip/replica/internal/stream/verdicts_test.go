@@ -41,7 +41,7 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 		"it does not know the cluster": {&discovery.GatewayStates{Verdicts: map[string]*pathhealth.ClusterVerdict{}}, true},
 		"it has not checked yet":       {withVerdict(pathhealth.ClusterVerdict{Cluster: pathhealth.Undecided, IsFirstRound: true}), true},
 		"it has checked":               {withVerdict(pathhealth.ClusterVerdict{Cluster: pathhealth.Up}), false},
-		"it is an older one":           {&discovery.GatewayStates{}, false},
+		"it sends no verdicts":         {&discovery.GatewayStates{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			limits := part.LimitsFor(1 << 30)

@@ -49,7 +49,7 @@ func (s *Service) SetImport(rules part.Import) error {
 	s.Store.SetImport(&rules)
 	s.sendView()
 
-	// An older agent may not understand the pattern that denies a cluster, so tell agents to drop each one by name.
+	// An agent ignores a pattern in the syntax of a newer watcher, so tell agents to drop each one by name.
 	for _, h := range before {
 		if !rules.Accepts(h.Cluster) && !h.Retired && h.Cluster != s.cluster {
 			s.updates.add(forgetMessage(h.Cluster))

@@ -43,8 +43,8 @@ func (s *Service) SetVirtualIPs(addrs map[discovery.Key][]netip.Addr, ports map[
 	s.updates.add(virtualIPsMessage(&states, before))
 }
 
-// validVirtualIPs leaves out the services for which agents of earlier releases would refuse the whole message: those
-// with too long a name, and those beyond the limit.
+// validVirtualIPs leaves out the services that agents do not accept, also those of c04442a2. They skip a name
+// that is too long, and refuse the whole message for one service beyond the limit.
 func validVirtualIPs[T any](all map[discovery.Key][]T, log *slog.Logger) map[discovery.Key][]T {
 	var valid []discovery.Key
 	for service := range all {
