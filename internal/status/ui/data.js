@@ -44,8 +44,7 @@ export function useAPI(path, query, pause, { trigger, rest = restFactor } = {}) 
 // A view has a service or a cluster, the clusters that are assumed to fail (without), the clients' location (from), and the
 // search (q) and cursor (after) of the list.
 function readView() {
-  const text = location.hash.slice(1);
-  const params = new URLSearchParams(!text || text.includes("=") ? text : `service=${text}`); // older releases: #NAME.NAMESPACE
+  const params = new URLSearchParams(location.hash.slice(1));
   return { ...Object.fromEntries(params), without: params.getAll("without") };
 }
 

@@ -157,7 +157,7 @@ func testDemo(t *testing.T) {
 // testWatcher uses a watcher's own page, by keyboard where that matters.
 func testWatcher(t *testing.T, dir string) {
 	b := openBrowser(t)
-	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/#"+service)) // the short form of a link
+	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/#service="+service))
 	b.reads("4 clusters, all reachable")
 	b.reads("80 % to east")
 	b.reads("curl http://payment-service.production.global:8080")
