@@ -22,7 +22,7 @@ import (
 // stateWithHTTPChecks returns the state after a minute of checks. East exports web.shop through 192.0.2.1:80, and
 // api.shop through 192.0.2.2:80.
 func stateWithHTTPChecks(t *testing.T, dial probe.DialFunc) *fakeState {
-	east := discovery.Update{Cluster: &discovery.Cluster{Name: "east", UID: "e"}}
+	east := discovery.Update{Cluster: &discovery.Cluster{Name: "east", UID: "e", Features: discovery.Features()}}
 	for i, name := range []string{"web", "api"} {
 		gateway := discovery.Gateway{
 			Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})}, Port: 80,

@@ -63,7 +63,8 @@ func withStandby(port uint16) State {
 	gateway := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.20")}, Port: 443, Kind: discovery.GatewayStatic}
 	sets := []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: []discovery.Gateway{gateway}}}
 	s.table.Apply("east", discovery.Update{
-		Cluster: &discovery.Cluster{Name: "east", UID: "e", GatewaySets: sets}, Whole: true, Services: []*discovery.Service{service},
+		Cluster: &discovery.Cluster{Name: "east", UID: "e", Features: discovery.Features(), GatewaySets: sets},
+		Whole:   true, Services: []*discovery.Service{service},
 	}, discovery.Version{Epoch: 1, Seq: 2})
 	return s.show()
 }

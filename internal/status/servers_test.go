@@ -40,7 +40,8 @@ func TestNamesWithoutAVirtualIPAreListed(t *testing.T) {
 		Namespace: "shop", Name: "db", Kind: discovery.KindClusterIP, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}},
 		Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, Tunnel: true,
 	}
-	update := discovery.Update{Cluster: &discovery.Cluster{Name: "east", UID: "e", Tunnel: tunnel}, Services: []*discovery.Service{db}}
+	east := &discovery.Cluster{Name: "east", UID: "e", Features: discovery.Features(), Tunnel: tunnel}
+	update := discovery.Update{Cluster: east, Services: []*discovery.Service{db}}
 	state.table.Apply("east", update, discovery.Version{Epoch: 9})
 
 	got, err := serve(t, state).Status(t.Context())

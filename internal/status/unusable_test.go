@@ -46,7 +46,8 @@ func checkedTunnel(t *testing.T, results map[string]error) *fakeState {
 	west := &discovery.Cluster{Name: "west", UID: "w", Tunnel: []discovery.Gateway{local}}
 	state.table.Apply("west", discovery.Update{Cluster: west}, version)
 	state.table.Apply("east", discovery.Update{
-		Cluster: &discovery.Cluster{Name: "east", UID: "e", Tunnel: []discovery.Gateway{gateway}}, Services: []*discovery.Service{web, lb},
+		Cluster:  &discovery.Cluster{Name: "east", UID: "e", Features: discovery.Features(), Tunnel: []discovery.Gateway{gateway}},
+		Services: []*discovery.Service{web, lb},
 	}, version)
 	state.table.SetLoaded()
 	state.heard = map[string]time.Time{"west": time.Now(), "east": time.Now()}
