@@ -75,7 +75,8 @@ func TestCertificateNotYetValid(t *testing.T) {
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, newAuthority(t, "prod"), "west", trust.Watcher)})
 	early := &x509.Certificate{NotBefore: time.Date(2999, 1, 1, 0, 0, 0, 0, time.UTC)}
 	west.recordRefusedCert(&trust.RefusedError{Vouched: trust.ID{Cluster: "east"}, Err: x509.CertificateInvalidError{Cert: early}})
-	require.Equal(t, map[string]string{"east": "its certificate is valid from 2999-01-01T00:00:00Z, which is later than this machine's clock"}, refusedClusters(west))
+	const why = "its certificate is valid from 2999-01-01T00:00:00Z, which is later than this machine's clock"
+	require.Equal(t, map[string]string{"east": why}, refusedClusters(west))
 	require.Contains(t, west.Findings()[0].Remedy, "correct the clock")
 }
 
