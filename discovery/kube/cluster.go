@@ -34,26 +34,16 @@ func (c *controller) buildClusterRecord() *discovery.Cluster {
 	c.syncExpose(settings.Expose)
 	c.syncCommonFamily()
 
-	cfg := &c.source.cfg
-	var record *discovery.Cluster
-	if cfg.Cluster == nil {
-		record = settings.record(nodes, c.uid)
-	} else { // deprecated
-		record = cfg.Cluster(nodes, c.uid)
-	}
+	record := settings.record(nodes, c.uid)
 	if record == nil {
 		return nil
 	}
 
-	// The deprecated Config.Cluster supplies the gateway sets too, unless Config.Gateways is set.
-	areSetsSupplied := cfg.Cluster != nil && cfg.Gateways == nil
-	if !areSetsSupplied {
-		record.GatewaySets = c.gatewaySets(settings.Gateways)
-		c.holdSets(record.Name, record.GatewaySets) // keeps addresses that a set has just lost
+	record.GatewaySets = c.gatewaySets(settings.Gateways)
+	c.holdSets(record.Name, record.GatewaySets) // keeps addresses that a set has just lost
 
-		// Up to here, the tunnel's address was resolved and held as one more gateway set. Move it to record.Tunnel.
-		moveTunnelSet(record)
-	}
+	// Up to here, the tunnel's address was resolved and held as one more gateway set. Move it to record.Tunnel.
+	moveTunnelSet(record)
 	c.addNetworks(record)
 
 	if reflect.DeepEqual(c.local, record) {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/dynamic"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -94,17 +93,6 @@ type Config struct {
 
 	Logger     *slog.Logger          // nil: no logging
 	Registerer prometheus.Registerer // nil: metrics are not registered
-
-	// Deprecated: use Settings.Cluster.
-	Cluster func(nodes []*corev1.Node, uid string) *discovery.Cluster
-	// Deprecated: use Settings.Gateways.
-	Gateways func() []export.SetEntry
-	// Deprecated: use Settings.Expose.
-	Expose func() export.Expose
-	// Deprecated: use Settings.MCS.
-	MCS func() bool
-	// Deprecated: use Listener.
-	Problems func(kind string, at export.Object, problems []string)
 }
 
 // Settings are what may change while a Source runs. The values that they point to must not be changed.
@@ -142,12 +130,11 @@ type Listener interface {
 type Finding struct {
 	Kind     string            // of the object, such as "Service"; "" for the gateway sets, and "manifest" for manifest files
 	Object   export.Object     // empty for the gateway sets and for manifest files
-	Harmless bool              // true if Texts are notes, false if they are problems
-	Texts    []string          // empty if the previous ones are resolved
-	Typed    []finding.Finding // Texts with their codes
+	Harmless bool              // true if Findings are notes, false if they are problems
+	Findings []finding.Finding // empty if the previous ones are resolved
 
-	// IsAboutHosts reports that Texts are about the annotation isthmus.dev/publish. The object's other problems and notes
-	// come in separate Findings.
+	// IsAboutHosts reports that Findings are about the annotation isthmus.dev/publish. The object's other problems and notes
+	// are reported separately.
 	IsAboutHosts bool
 }
 
@@ -173,7 +160,7 @@ type Store interface {
 // Validate returns an error if a required field is missing or invalid.
 func (c *Config) Validate() error {
 	switch {
-	case c.Settings.Cluster == nil && c.Cluster == nil:
+	case c.Settings.Cluster == nil:
 		return errors.New("kubernetes source: Settings.Cluster is required")
 	case c.DiscoverEvery < 0:
 		return fmt.Errorf("kubernetes source: DiscoverEvery %v is negative", c.DiscoverEvery)

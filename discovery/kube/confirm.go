@@ -27,7 +27,7 @@ func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) err
 
 	// Which services exist does not depend on the cluster's record, or on what was published.
 	cfg.Settings = Settings{Cluster: &discovery.Cluster{}}
-	cfg.Cluster, cfg.Table = nil, nil
+	cfg.Table = nil
 
 	k := s.controller.kinds
 	needed := []*mirror.Mirror{k.entries, k.workloads} // the optional kinds that services and their endpoints come from
@@ -85,7 +85,7 @@ func (s *Source) ConfirmHosts(ctx context.Context, gone []discovery.HostKey) err
 func (s *Source) passiveConfig() Config {
 	cfg := s.cfg
 	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Makers, cfg.Pods = nil, nil, nil, nil, nil, nil
-	cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems, cfg.Requests = nil, nil, nil, nil, nil
+	cfg.Requests = nil
 	cfg.ProbeNodes = false
 	return cfg
 }

@@ -37,18 +37,7 @@ func (s *Source) DrainState(ctx context.Context) (DrainState, error) {
 	return DrainState{Drained: true, CloseAt: closeAt}, nil
 }
 
-// Drained reports whether [Drain] has drained the cluster.
-func (s *Source) Drained(ctx context.Context) (bool, error) {
-	drain, err := s.DrainState(ctx)
-	return drain.Drained, err
-}
-
-// Drain sets whether a cluster is drained, in the namespace of its watchers.
-func Drain(ctx context.Context, client kubernetes.Interface, namespace string, drained bool) error {
-	return SetDrainState(ctx, client, namespace, DrainState{Drained: drained})
-}
-
-// SetDrainState is like [Drain], but can also set a time at which open connections are closed.
+// SetDrainState stores whether a cluster is drained, in the namespace of its watchers.
 func SetDrainState(ctx context.Context, client kubernetes.Interface, namespace string, drain DrainState) error {
 	state := stateMap{client: client, namespace: namespace}
 	err := state.updateAll(ctx, func(data map[string]string) error {

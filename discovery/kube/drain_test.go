@@ -17,25 +17,25 @@ func TestDrain(t *testing.T) {
 	source := newSource(t, watcher(c))
 	is := func(want bool) {
 		t.Helper()
-		got, err := newSource(t, watcher(c)).Drained(t.Context())
+		got, err := newSource(t, watcher(c)).DrainState(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, want, got)
+		require.Equal(t, kube.DrainState{Drained: want}, got)
 	}
 	is(false)
 	for _, drained := range []bool{false, true, true} { // before there is an epoch, and twice
-		require.NoError(t, kube.Drain(t.Context(), c.Client(), namespace, drained))
+		require.NoError(t, kube.SetDrainState(t.Context(), c.Client(), namespace, kube.DrainState{Drained: drained}))
 		is(drained)
 	}
 	epoch, err := source.NextEpoch(t.Context(), 6)
 	require.NoError(t, err)
 	require.Equal(t, uint64(7), epoch)
 	is(true)
-	require.NoError(t, kube.Drain(t.Context(), c.Client(), namespace, false))
+	require.NoError(t, kube.SetDrainState(t.Context(), c.Client(), namespace, kube.DrainState{}))
 	is(false)
 	epoch, err = source.NextEpoch(t.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, uint64(8), epoch)
 	c.StopAPI()
-	_, err = source.Drained(t.Context())
+	_, err = source.DrainState(t.Context())
 	require.Error(t, err, "the last answer stays active")
 }

@@ -27,9 +27,6 @@ func (s *Source) NextEpoch(ctx context.Context, atLeast uint64) (uint64, error) 
 	return s.store().NextEpoch(ctx, atLeast)
 }
 
-// EpochAfter returns an epoch that follows both the stored one, which is "" for none, and the highest one seen anywhere.
-func EpochAfter(stored string, seen uint64) (uint64, error) { return persist.EpochAfter(stored, seen) }
-
 // Known returns the clusters that Remember stored last.
 func (s *Source) Known(ctx context.Context) ([]string, error) { return s.store().Known(ctx) }
 

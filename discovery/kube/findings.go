@@ -62,15 +62,14 @@ func (c *controller) logFindings(messages logMessages, key item, name string, fo
 	if messages.areNotes {
 		logged, level, attribute = c.loggedNotes, slog.LevelInfo, "note"
 	}
-	texts := finding.Texts(found)
-	text := strings.Join(texts, "; ")
+	text := strings.Join(finding.Texts(found), "; ")
 	if text == logged[key] {
 		return
 	}
 
 	c.source.Tell(Finding{
 		Kind: messages.kind, Object: export.Object{Namespace: key.name.Namespace, Name: name}, Harmless: messages.areNotes,
-		Texts: texts, Typed: found, IsAboutHosts: key.kind == kindHostObject,
+		Findings: found, IsAboutHosts: key.kind == kindHostObject,
 	})
 
 	var attrs []any

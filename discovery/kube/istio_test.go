@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // TestDestinationRules: the listener learns each change, and the owner what is wrong, until that is fixed.
@@ -17,7 +18,7 @@ func TestDestinationRules(t *testing.T) {
 		problems := map[string][]string{}
 		f := feed(t, nil, func(cfg *kube.Config) {
 			cfg.Listener = listener{
-				func(f kube.Finding) { problems[f.Kind+" "+f.Object.String()] = f.Texts }, func(rules []export.RoutingRule) { told = append(told, rules) },
+				func(f kube.Finding) { problems[f.Kind+" "+f.Object.String()] = finding.Texts(f.Findings) }, func(rules []export.RoutingRule) { told = append(told, rules) },
 			}
 		})
 		rule := func(host, weight string) {

@@ -67,7 +67,7 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 	k.addIstio()
 	k.addUnscheduledPods()
 	k.addRoutes()
-	if s.cfg.Feed == nil || s.cfg.MCS != nil {
+	if s.cfg.Feed == nil {
 		k.addServiceImports()
 	}
 	return k

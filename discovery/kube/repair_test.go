@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -33,7 +34,7 @@ func (o *openFindings) listen(cfg *kube.Config) {
 func (o *openFindings) Found(f kube.Finding) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.texts[fmt.Sprintf("%s %s (note: %t, hosts: %t)", f.Kind, f.Object, f.Harmless, f.IsAboutHosts)] = f.Texts
+	o.texts[fmt.Sprintf("%s %s (note: %t, hosts: %t)", f.Kind, f.Object, f.Harmless, f.IsAboutHosts)] = finding.Texts(f.Findings)
 }
 
 func (*openFindings) Routing([]export.RoutingRule) {}

@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // writesOnly is an API server that takes, or refuses, what is told of Services.
@@ -157,7 +158,7 @@ func TestStatusEvents(t *testing.T) {
 						if !f.Harmless {
 							f.Kind = "problem of"
 						}
-						told[f.Kind+" "+f.Object.String()] = f.Texts
+						told[f.Kind+" "+f.Object.String()] = finding.Texts(f.Findings)
 					}}
 				})
 				pass(time.Minute)

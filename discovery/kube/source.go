@@ -83,9 +83,6 @@ func New(cfg Config) (*Source, error) {
 	}
 	cfg.DiscoverEvery = cmp.Or(cfg.DiscoverEvery, defaultDiscoverEvery)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	if cfg.Listener == nil && cfg.Problems != nil {
-		cfg.Listener = problemsListener(cfg.Problems)
-	}
 
 	m, err := newMetrics(cfg.Registerer)
 	if err != nil {
@@ -102,7 +99,7 @@ func New(cfg Config) (*Source, error) {
 	s.current.Store(&cfg.Settings)
 
 	// The setting `expose` creates gateways. With a Feed, there is no API server to create them in.
-	if cfg.Feed == nil && (cfg.Settings.Expose != nil || cfg.Expose != nil) {
+	if cfg.Feed == nil && cfg.Settings.Expose != nil {
 		s.cfg.Makers = map[string]Maker{managed.Expose: s.exposeObjects}
 		maps.Copy(s.cfg.Makers, cfg.Makers)
 	}
@@ -115,7 +112,7 @@ func New(cfg Config) (*Source, error) {
 }
 
 // settings returns the active settings.
-func (s *Source) settings() Settings { return s.cfg.applyDeprecated(*s.current.Load()) }
+func (s *Source) settings() Settings { return *s.current.Load() }
 
 // Set replaces the settings. It does not wait until they are applied.
 func (s *Source) Set(now Settings) {

@@ -173,9 +173,9 @@ func (r *sourceRun) Found(about kube.Finding) {
 
 	id := objectID{about.Kind, about.Object.Namespace, about.Object.Name}
 	if about.Harmless {
-		found.notes[id] = slices.Clone(about.Typed)
+		found.notes[id] = slices.Clone(about.Findings)
 	} else {
-		found.problems[id] = slices.Clone(about.Typed)
+		found.problems[id] = slices.Clone(about.Findings)
 	}
 }
 

@@ -60,7 +60,7 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 
 	// The directory's own problems join those that the source finds in its objects.
 	d.report = func(problems []string) {
-		source.Tell(kube.Finding{Kind: "manifest", Texts: problems, Typed: finding.FromTexts(finding.ExportProblem, problems...)})
+		source.Tell(kube.Finding{Kind: "manifest", Findings: finding.FromTexts(finding.ExportProblem, problems...)})
 	}
 	return &Source{Source: source, dir: dir, config: c, settings: new(atomic.Pointer[kube.Settings])}, nil
 }

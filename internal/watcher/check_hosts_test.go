@@ -235,7 +235,7 @@ func TestFindingsAboutHostsKeepTheOthers(t *testing.T) {
 	f := findings{problems: map[string][]finding.Finding{}}
 	tell := func(isAboutHosts bool, found ...finding.Finding) []finding.Finding {
 		object := export.Object{Namespace: "shop", Name: "web"}
-		f.Found(kube.Finding{Kind: "VirtualService", Object: object, Typed: found, IsAboutHosts: isAboutHosts})
+		f.Found(kube.Finding{Kind: "VirtualService", Object: object, Findings: found, IsAboutHosts: isAboutHosts})
 		problems, _ := f.current()
 		return problems["VirtualService shop/web"]
 	}

@@ -60,7 +60,7 @@ func splitHostFindings(all []finding.Finding) (aboutHosts, others []finding.Find
 
 // toStatusEntry returns the name under which status lists an object, such as "Ingress shop/web", and the findings to list.
 func toStatusEntry(update kube.Finding) (name string, found []finding.Finding) {
-	found = update.Typed
+	found = update.Findings
 
 	// Two kinds of updates are not about a Kubernetes object.
 	switch update.Kind {

@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 var largeSeeds = flag.Uint64("large", 150, "how many seeds TestLargeServiceIsWholeOrReported runs")
@@ -79,7 +80,7 @@ func (l *largeExport) key() discovery.Key { return discovery.MakeKey("shop", l.n
 
 // Found implements kube.Listener.
 func (l *largeExport) Found(f kube.Finding) {
-	switch text := strings.Join(f.Texts, "\n"); {
+	switch text := strings.Join(finding.Texts(f.Findings), "\n"); {
 	case f.Object != export.Object{Namespace: "shop", Name: l.name}:
 	case f.Harmless:
 		l.notes = text

@@ -61,7 +61,7 @@ func TestDrainFlagIsWatched(t *testing.T) {
 	cs.drainAndRestore(t)
 
 	t.Log("the ConfigMap is deleted, and created again")
-	require.NoError(t, kube.Drain(t.Context(), west.Client(), "isthmus", true))
+	require.NoError(t, kube.SetDrainState(t.Context(), west.Client(), "isthmus", kube.DrainState{Drained: true}))
 	cs.awaitDrained(t, true)
 	require.NoError(t, west.Client().CoreV1().ConfigMaps("isthmus").Delete(t.Context(), kube.EpochName, metav1.DeleteOptions{}))
 	cs.awaitDrained(t, false)
@@ -69,7 +69,7 @@ func TestDrainFlagIsWatched(t *testing.T) {
 	cs.drainAndRestore(t)
 
 	t.Log("the API server restarts during a drain")
-	require.NoError(t, kube.Drain(t.Context(), west.Client(), "isthmus", true))
+	require.NoError(t, kube.SetDrainState(t.Context(), west.Client(), "isthmus", kube.DrainState{Drained: true}))
 	cs.awaitDrained(t, true)
 	west.StopAPI()
 	for _, w := range cs.west.watchers {
@@ -78,7 +78,7 @@ func TestDrainFlagIsWatched(t *testing.T) {
 	}
 	west.StartAPI()
 	cs.awaitQuiet(t)
-	require.NoError(t, kube.Drain(t.Context(), west.Client(), "isthmus", false))
+	require.NoError(t, kube.SetDrainState(t.Context(), west.Client(), "isthmus", kube.DrainState{}))
 	cs.awaitDrained(t, false)
 }
 
@@ -165,7 +165,7 @@ func (cs audited) awaitQuiet(t *testing.T) {
 
 func (cs audited) drainAndRestore(t *testing.T) {
 	for _, drained := range []bool{true, false} {
-		require.NoError(t, kube.Drain(t.Context(), cs.west.kube.Client(), "isthmus", drained))
+		require.NoError(t, kube.SetDrainState(t.Context(), cs.west.kube.Client(), "isthmus", kube.DrainState{Drained: drained}))
 		cs.awaitDrained(t, drained)
 	}
 }

@@ -205,14 +205,25 @@ func isNodeReady(node *corev1.Node) bool {
 	})
 }
 
-// Health is the state for status reports. It is converted to kube.NodeHealth, so both must have the same fields.
+// Health is the state for status reports.
 type Health struct {
-	Probed       int               // the nodes whose death would be noticed before Kubernetes does
-	Unprobed     []string          // ready nodes whose agent or kubelet does not reply, but that were not found dead
-	Dead         []string          // the nodes that do not reply, although Kubernetes reports them as ready
-	PodError     error             // why Isthmus's Pods on dead nodes were not marked in the last attempt
-	SharedNodes  map[string]string // the Deployments of Isthmus that have all replicas on one node, with that node
-	WitnessError error             // why the API server cannot reach live nodes either
+	// Probed counts the nodes whose death would be noticed before Kubernetes does.
+	Probed int
+	// Unprobed are the ready nodes whose agent or kubelet has not replied for a minute, but that were not found dead.
+	Unprobed []string
+	// Dead are the nodes that do not reply, although Kubernetes reports them as ready.
+	Dead []string
+	// PodError is why Isthmus's own Pods on dead nodes could not be marked as unready, or nil.
+	PodError error
+	// SharedNodes has the Deployments of Isthmus whose replicas are all on one node, although other nodes are available. It maps
+	// the name of the Deployment's Service to that node.
+	SharedNodes map[string]string
+	// WitnessError is why the API server cannot act as a witness, or nil.
+	//
+	// The witness gives a second opinion on a node that does not reply, although Kubernetes reports it as ready: if a rate limit
+	// allows it, the API server is asked for the log of the node's agent. If the request fails for a reason other than the node, the
+	// node is not declared dead. WitnessError is set if test requests keep failing even for a live node.
+	WitnessError error
 }
 
 // Health returns the current state.
