@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // verdicts returns the outcome for each client of a Service in east that has the annotation, unless that is "".
@@ -59,12 +60,12 @@ func TestClientRulesAndSettings(t *testing.T) {
 func TestInvalidRulesDoNotFallBackToTheDefault(t *testing.T) {
 	got := export.Build(export.Input{Service: service(annotate(export.AnnotationClients, "west/*/api")), Opts: export.Options{AuditClients: "all"}})
 	require.Equal(t, export.ReasonNoClients, got.Reason)
-	require.Equal(t, []string{`annotation isthmus.dev/clients: "west/*/api" has * as its namespace: a service account belongs to one, so write a rule for each namespace`}, got.Problems)
+	require.Equal(t, []string{`annotation isthmus.dev/clients: "west/*/api" has * as its namespace: a service account belongs to one, so write a rule for each namespace`}, finding.Texts(got.Problems))
 }
 
 func TestNarrowRuleWithPlaintextGatewayWarns(t *testing.T) {
 	for gateway, want := range map[string]int{"203.0.113.9": 1, "tunnel": 0} {
 		got := export.Build(export.Input{Service: service(annotate(export.AnnotationClients, "west/shop", export.AnnotationGateway, gateway))})
-		require.Equal(t, want, strings.Count(strings.Join(got.Problems, ""), "cannot be enforced"), gateway)
+		require.Equal(t, want, strings.Count(strings.Join(finding.Texts(got.Problems), ""), "cannot be enforced"), gateway)
 	}
 }

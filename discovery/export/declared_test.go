@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // undeclared is the Service without our annotation.
@@ -56,8 +57,8 @@ func TestCilium(t *testing.T) {
 			in := export.Input{Service: test.svc, Export: test.mark, Opts: export.Options{All: test.all}}
 			got := export.Build(in)
 			require.Equal(t, test.reason, got.Reason)
-			require.Equal(t, test.problem, strings.Join(got.Problems, "; "))
-			require.Contains(t, strings.Join(got.Notes, "; "), test.notes)
+			require.Equal(t, test.problem, strings.Join(finding.Texts(got.Problems), "; "))
+			require.Contains(t, strings.Join(finding.Texts(got.Notes), "; "), test.notes)
 			require.Equal(t, test.notes != "", len(got.Notes) > 0)
 		})
 	}
@@ -110,5 +111,6 @@ func TestLabelInsteadOfAnnotation(t *testing.T) {
 	got := export.Build(in)
 	require.Equal(t, export.ReasonNotDeclared, got.Reason)
 	require.True(t, export.Declared(&in, &got))
-	require.Equal(t, []string{"isthmus.dev/export is a label here and has no effect: write it as an annotation"}, export.Complaints(&in, &got))
+	warnings, _ := got.Findings(true)
+	require.Equal(t, []string{"isthmus.dev/export is a label here and has no effect: write it as an annotation"}, finding.Texts(warnings))
 }

@@ -2,7 +2,6 @@ package export
 
 import (
 	"cmp"
-	"encoding/json"
 	"slices"
 	"strings"
 
@@ -27,29 +26,9 @@ type DestinationRule struct {
 			LoadBalancer struct {
 				LocalityLbSetting *LocalityLbSetting `json:"localityLbSetting"`
 			} `json:"loadBalancer"`
+			OutlierDetection *outlierDetection `json:"outlierDetection"`
 		} `json:"trafficPolicy"`
 	} `json:"spec"`
-
-	outliers *outlierDetection // belongs in Spec.TrafficPolicy, but a new field would change that released, unnamed type
-}
-
-// UnmarshalJSON implements json.Unmarshaler. It also decodes the outlier detection, which Spec has no field for.
-func (r *DestinationRule) UnmarshalJSON(text []byte) error {
-	var extra struct {
-		Spec struct {
-			TrafficPolicy struct {
-				OutlierDetection *outlierDetection `json:"outlierDetection"`
-			} `json:"trafficPolicy"`
-		} `json:"spec"`
-	}
-	if err := json.Unmarshal(text, &extra); err != nil { // the rest of the rule still applies
-		extra.Spec.TrafficPolicy.OutlierDetection = &outlierDetection{invalid: err}
-	}
-
-	type fields DestinationRule // without this method, which would recurse
-	err := json.Unmarshal(text, (*fields)(r))
-	r.outliers = extra.Spec.TrafficPolicy.OutlierDetection
-	return err
 }
 
 // LocalityLbSetting is Istio's setting for load balancing by locality. It has one of the three lists.
@@ -114,7 +93,7 @@ func comparePrecedence(x, y *DestinationRule) int {
 // match returns the services that the rule applies to, as NAMESPACE/NAME or NAMESPACE/*. isRelevant is false if the
 // rule has no setting that is used, or is not about an Isthmus service name.
 func (r *DestinationRule) match(o *Options) (match string, isRelevant bool) {
-	if r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting == nil && r.outliers == nil {
+	if policy := r.Spec.TrafficPolicy; policy.LoadBalancer.LocalityLbSetting == nil && policy.OutlierDetection == nil {
 		return "", false
 	}
 
@@ -138,7 +117,7 @@ func (r *DestinationRule) match(o *Options) (match string, isRelevant bool) {
 func (r *DestinationRule) convert(match string, found *report) (rule RoutingRule, ok bool) {
 	rule = RoutingRule{Override: locality.Override{Match: match}, By: "DestinationRule " + r.Namespace + "/" + r.Name}
 	r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting.addTo(&rule.Rules, found)
-	rule.Outliers = r.outliers.convert(found)
+	rule.Outliers = r.Spec.TrafficPolicy.OutlierDetection.convert(found)
 
 	// Validate the rule as if it were in Isthmus's own configuration. Drop the first two segments of an error's path, which
 	// would locate the rule there.
@@ -175,16 +154,5 @@ func (s *LocalityLbSetting) addTo(rules *locality.Rules, r *report) {
 	}
 	if len(s.FailoverPriority) > 0 {
 		r.note("failoverPriority is not used: failover follows zone and region, or the failover list")
-	}
-}
-
-// Bound saves memory in a cache: it drops the spec of a DestinationRule that is not about an Isthmus service name,
-// which is true of most.
-func (r *DestinationRule) Bound(o *Options) {
-	if _, isRelevant := r.match(o); !isRelevant {
-		r.Spec.Host = ""
-		r.Spec.WorkloadSelector = nil
-		r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting = nil
-		r.outliers = nil
 	}
 }

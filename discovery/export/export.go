@@ -59,7 +59,7 @@ type Result struct {
 
 	// Problems need action: clients are affected, or the configuration is invalid. Notes are informational. Both are
 	// a few short messages in a fixed order.
-	Problems, Notes []string
+	Problems, Notes []finding.Finding
 
 	// Members are all endpoints of a headless Service if they don't fit into its record; else nil.
 	Members []discovery.Endpoint
@@ -68,8 +68,6 @@ type Result struct {
 	WantedBytes int
 	// Create has the objects that Isthmus must create to give the Service a gateway, as Opts.Expose configures.
 	Create []Created
-
-	problemFindings, noteFindings []finding.Finding // withFindings sets them, and derives Problems and Notes from them
 }
 
 // serviceState is the Input of one build, with the values that are parsed from it. The search for a path only reads it.
@@ -282,31 +280,30 @@ func kindOf(spec *corev1.ServiceSpec) discovery.Kind {
 func withFindings(result Result, r *report) Result {
 	for _, c := range r.cuts {
 		if c.Severity == finding.Note {
-			result.noteFindings = append(result.noteFindings, c)
+			result.Notes = append(result.Notes, c)
 		} else {
-			result.problemFindings = append(result.problemFindings, c)
+			result.Problems = append(result.Problems, c)
 		}
 	}
 
-	result.problemFindings = append(result.problemFindings, r.problems...)
+	result.Problems = append(result.Problems, r.problems...)
 	for _, note := range r.notes {
 		note.Severity = finding.Note
-		result.noteFindings = append(result.noteFindings, note)
+		result.Notes = append(result.Notes, note)
 	}
 
-	result.Problems = finding.Texts(result.problemFindings)
-	result.Notes = finding.Texts(result.noteFindings)
 	return result
 }
 
 // Findings returns the warnings and the notes for the owner of an object. The warnings say why the object is not
 // exported and what its problems are. If the object is [Declared], they also say that it is unreachable.
 func (r *Result) Findings(declared bool) (warnings, notes []finding.Finding) {
-	return r.warnings(slices.Clone(r.problemFindings), declared), slices.Clone(r.noteFindings)
+	return r.warnings(declared), slices.Clone(r.Notes)
 }
 
 // warnings returns the problems, together with why the object is not exported or not reachable.
-func (r *Result) warnings(problems []finding.Finding, declared bool) []finding.Finding {
+func (r *Result) warnings(declared bool) []finding.Finding {
+	problems := slices.Clone(r.Problems)
 	if isRefused := r.Service == nil && !Intended(r.Reason); isRefused {
 		why := finding.New(finding.NotExported, "not exported: %s", r.Reason).About(reasonAnnotations[r.Reason])
 		return slices.Insert(problems, 0, why)
@@ -325,10 +322,4 @@ func (r *Result) warnings(problems []finding.Finding, declared bool) []finding.F
 		return append(problems, unreachable.About(AnnotationGateway))
 	}
 	return problems
-}
-
-// Complaints returns the warnings of [Result.Findings] as text. It reads r.Problems, so it includes a caller's changes there.
-func Complaints(in *Input, r *Result) []string {
-	problems := finding.FromTexts(finding.ExportProblem, r.Problems...)
-	return finding.Texts(r.warnings(problems, Declared(in, r)))
 }

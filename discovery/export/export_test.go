@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 func TestBuildExportDecision(t *testing.T) {
@@ -118,7 +119,7 @@ func TestBadAnnotationsAreProblems(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			got := export.Build(export.Input{Service: service(annotate(test.annotation, test.value))})
 			require.NotNil(t, got.Service, "a bad annotation does not unexport")
-			require.Equal(t, test.want, got.Problems[0])
+			require.Equal(t, test.want, got.Problems[0].Error())
 			require.Zero(t, got.Service.Weight)
 			require.Empty(t, got.Service.Aliases)
 			require.Empty(t, got.Service.Gateways)
@@ -143,7 +144,7 @@ func TestBuildInvalidPorts(t *testing.T) {
 	}, got.Service.Ports)
 	require.Equal(t, []string{
 		`port 443: protocol "QUIC" is unknown`, `port 0: not a port number`, `port 8080: name "Big_Name" is not a DNS label`,
-	}, got.Problems)
+	}, finding.Texts(got.Problems))
 }
 
 // TestAccess: whether other clusters reach a Service is judged with the cluster's
@@ -173,7 +174,8 @@ func TestAccess(t *testing.T) {
 			require.NotNil(t, got.Service, got.Reason)
 			require.Contains(t, got.Access.String(), test.problem)
 			require.Equal(t, test.none, got.Access.String() != "")
-			require.Equal(t, test.none, strings.Contains(strings.Join(export.Complaints(&test.in, &got), "; "), "can't reach it"), "only what nobody reaches is a complaint")
+			warnings, _ := got.Findings(export.Declared(&test.in, &got))
+			require.Equal(t, test.none, strings.Contains(strings.Join(finding.Texts(warnings), "; "), "can't reach it"), "only what nobody reaches is a complaint")
 		})
 	}
 }

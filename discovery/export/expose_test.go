@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 var (
@@ -174,7 +175,7 @@ func TestExpose(t *testing.T) {
 		got := export.Build(in)
 		require.Equal(t, second, names(got.Create))
 		require.Empty(t, got.Problems, "an alert fires for each")
-		require.Equal(t, []string{"Ingress production/web: address 10.96.0.9 refused: in Service CIDR 10.96.0.0/12"}, got.Notes)
+		require.Equal(t, []string{"Ingress production/web: address 10.96.0.9 refused: in Service CIDR 10.96.0.0/12"}, finding.Texts(got.Notes))
 		create(t, &in, got.Create)
 		got = export.Build(in)
 		require.Len(t, got.Service.Gateways, 1)
@@ -417,7 +418,7 @@ func TestExposeByRoute(t *testing.T) {
 			test.change(&in)
 			got := export.Build(in)
 			require.Equal(t, test.want, names(got.Create))
-			require.Equal(t, test.why, strings.Join(append(got.Problems, got.Notes...), "; "))
+			require.Equal(t, test.why, strings.Join(append(finding.Texts(got.Problems), finding.Texts(got.Notes)...), "; "))
 			require.Equal(t, got.Access.Problem != "", len(got.Problems) > 0, "a second Service serves in the Gateway's place")
 			if strings.HasSuffix(test.want, nodePorts) {
 				routes := in.Routes
@@ -443,7 +444,7 @@ func TestExposeByRoute(t *testing.T) {
 		require.Len(t, hosts, 16)
 		require.Equal(t, []string{
 			"its Gateway routes only the first 16 of 24 host names: remove aliases, or write routes of your own",
-		}, got.Problems)
+		}, finding.Texts(got.Problems))
 	})
 }
 

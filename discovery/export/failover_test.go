@@ -31,17 +31,17 @@ func TestFailoverAnnotations(t *testing.T) {
 func TestInvalidFailoverAnnotations(t *testing.T) {
 	for _, value := range []string{"primary", "-1", "1001", "1.5", ""} {
 		got := export.Build(export.Input{Service: service(annotate(export.AnnotationPriority, value))})
-		require.Contains(t, got.Problems[0], "is not a number from 0 to 1000", value)
+		require.Contains(t, got.Problems[0].Error(), "is not a number from 0 to 1000", value)
 		require.EqualValues(t, discovery.MaxPriority, got.Service.Failover.Priority, "a typo must not activate a standby")
 	}
 	for _, annotation := range []string{export.AnnotationFailoverDelay, export.AnnotationCloseAfter} {
 		for _, value := range []string{"30", "-5s", "25h", "500ms", "1d", ""} {
 			got := export.Build(export.Input{Service: service(annotate(annotation, value))})
-			require.Contains(t, got.Problems[0], "write it like 30s", value)
+			require.Contains(t, got.Problems[0].Error(), "write it like 30s", value)
 			require.Nil(t, got.Service.Failover, value)
 		}
 	}
 	got := export.Build(export.Input{Service: service(headless, annotate(export.AnnotationFailoverDelay, "30s"))})
-	require.Contains(t, got.Problems[0], "has no effect")
+	require.Contains(t, got.Problems[0].Error(), "has no effect")
 	require.Nil(t, got.Service.Failover)
 }

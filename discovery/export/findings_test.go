@@ -50,8 +50,6 @@ func TestFindingCodes(t *testing.T) {
 			warnings, notes := result.Findings(true)
 			require.Equal(t, tt.warnings, codes(warnings, finding.Problem))
 			require.Equal(t, tt.notes, codes(notes, finding.Note))
-			require.Equal(t, export.Complaints(&in, &result), finding.Texts(warnings))
-			require.Equal(t, result.Notes, finding.Texts(notes))
 		})
 	}
 }

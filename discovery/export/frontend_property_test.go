@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // Texts and numbers as a hostile or careless writer has them.
@@ -98,7 +99,7 @@ func TestFrontendsKeepRecordLimits(t *testing.T) {
 				require.False(t, a.IsLoopback() || a.IsLinkLocalUnicast() || in.Opts.PodCIDRs[0].Contains(a), "%v", a)
 			}
 		}
-		for _, p := range got.Problems {
+		for _, p := range finding.Texts(got.Problems) {
 			require.Less(t, len(p), 600)
 		}
 		slices.Reverse(in.Routes)

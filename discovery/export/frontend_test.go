@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 func read[T any](t *testing.T, text string) *T {
@@ -165,7 +166,7 @@ func TestRoutes(t *testing.T) {
 				},
 			})
 			require.NotNil(t, got.Service)
-			require.Equal(t, test.problem, strings.Join(got.Problems, "; "))
+			require.Equal(t, test.problem, strings.Join(finding.Texts(got.Problems), "; "))
 			if test.want == 0 {
 				require.Empty(t, got.Service.Gateways)
 				return
@@ -285,16 +286,16 @@ status: {conditions: `+test.conditions+`}
 			got := export.Build(in)
 			if test.want == 0 {
 				require.Empty(t, got.Service.Gateways)
-				require.Equal(t, []string{"HTTPRoute production/user: " + test.problem}, got.Problems)
+				require.Equal(t, []string{"HTTPRoute production/user: " + test.problem}, finding.Texts(got.Problems))
 				return
 			}
 			require.Equal(t, []discovery.Gateway{{Addresses: addrs("203.0.113.1"), Kind: discovery.GatewayAPI}}, got.Service.Gateways)
 			require.Equal(t, test.want, got.Service.Ports[0].Gateway)
 
 			gw = nil
-			require.Equal(t, []string{"HTTPRoute production/user: Gateway infra/edge does not exist"}, export.Build(in).Problems)
+			require.Equal(t, []string{"HTTPRoute production/user: Gateway infra/edge does not exist"}, finding.Texts(export.Build(in).Problems))
 			set = nil
-			require.Equal(t, []string{"HTTPRoute production/user: ListenerSet infra/edge does not exist"}, export.Build(in).Problems)
+			require.Equal(t, []string{"HTTPRoute production/user: ListenerSet infra/edge does not exist"}, finding.Texts(export.Build(in).Problems))
 		})
 	}
 }
@@ -364,7 +365,7 @@ func TestIngressHosts(t *testing.T) {
 	t.Run("the annotation without an Ingress", func(t *testing.T) {
 		got := export.Build(export.Input{Service: service(annotate(export.AnnotationGateway, "ingress"), loadBalancer(point("192.0.2.9", "")))})
 		require.Len(t, got.Service.Gateways, 1)
-		require.Equal(t, []string{"annotation isthmus.dev/gateway: no Ingress or route with an address points to the Service"}, got.Problems)
+		require.Equal(t, []string{"annotation isthmus.dev/gateway: no Ingress or route with an address points to the Service"}, finding.Texts(got.Problems))
 	})
 }
 
@@ -378,7 +379,7 @@ func TestMultipleFrontends(t *testing.T) {
 		svc.Spec.Ports = append(svc.Spec.Ports, corev1.ServicePort{Name: "admin", Port: 9090})
 		got := export.Build(export.Input{Service: svc, Ingresses: []*networkingv1.Ingress{b, a}})
 		require.Empty(t, got.Problems)
-		notes = got.Notes
+		notes = finding.Texts(got.Notes)
 		return got.Service
 	}
 	admin := discovery.Port{Name: "admin", Protocol: discovery.TCP, Port: 9090, NoGateway: true}

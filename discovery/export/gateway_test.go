@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 func point(ip, host string, ports ...corev1.PortStatus) corev1.LoadBalancerIngress {
@@ -139,8 +140,8 @@ func TestGateways(t *testing.T) {
 			require.Equal(t, test.want, got.Service.Gateways)
 			require.Equal(t, test.set, got.Service.GatewaySet)
 			require.Equal(t, test.port, got.Service.Ports[0].Gateway)
-			require.Equal(t, test.problems, got.Problems)
-			require.Equal(t, test.notes, got.Notes)
+			require.Equal(t, test.problems, finding.Texts(got.Problems))
+			require.Equal(t, test.notes, finding.Texts(got.Notes))
 		})
 	}
 }
@@ -176,8 +177,8 @@ func TestNodePortUnusableNodes(t *testing.T) {
 			alone := export.Build(export.Input{Service: service(nodePort), Slices: slicesOf(slice(test.pod)), Nodes: nodes})
 			require.Empty(t, alone.Service.Gateways)
 			require.Zero(t, alone.Service.Ports[0].Gateway, "no node port without a node")
-			require.Equal(t, test.why, alone.Problems[0])
-			require.Contains(t, alone.Problems, "no gateway address yet")
+			require.Equal(t, test.why, alone.Problems[0].Error())
+			require.Contains(t, finding.Texts(alone.Problems), "no gateway address yet")
 
 			beside := slicesOf(slice(test.pod, pod{ip: "10.1.0.9", node: "node-9"}))
 			got := export.Build(export.Input{Service: service(nodePort), Slices: beside, Nodes: nodes})
@@ -187,7 +188,7 @@ func TestNodePortUnusableNodes(t *testing.T) {
 	}
 	t.Run("no nodes at all", func(t *testing.T) {
 		got := export.Build(export.Input{Service: service(nodePort), Slices: slicesOf(slice(pod{ip: "10.1.0.1", node: "node-1"}))})
-		require.Equal(t, []string{"node node-1: unknown", "no gateway address yet"}, got.Problems)
+		require.Equal(t, []string{"node node-1: unknown", "no gateway address yet"}, finding.Texts(got.Problems))
 	})
 }
 

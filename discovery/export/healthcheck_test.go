@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // vms is a slice whose machines serve at a port of the given name.
@@ -111,8 +112,8 @@ func TestCheckInvalidAnnotation(t *testing.T) {
 			got, asked := checked(export.Input{Service: svc, Slices: slicesOf(vms("http", 8080, "192.0.2.1"))}, "192.0.2.1")
 			require.Empty(t, asked)
 			require.Len(t, got.Problems, 1)
-			require.Contains(t, got.Problems[0], "annotation isthmus.dev/check: endpoints are not checked: ")
-			require.Contains(t, got.Problems[0], test.want)
+			require.Contains(t, got.Problems[0].Error(), "annotation isthmus.dev/check: endpoints are not checked: ")
+			require.Contains(t, got.Problems[0].Error(), test.want)
 			require.Equal(t, counts("", 1, 1), got.Service.Counts, "an error takes nothing out")
 		})
 	}
@@ -141,7 +142,7 @@ func TestCheckPorts(t *testing.T) {
 		require.Empty(t, at)
 		require.EqualValues(t, 2, got.Service.Ready(), "they count as their slices say")
 		require.Equal(t, []string{`annotation isthmus.dev/check: endpoints are not checked: port "http" does not have the same number in all EndpointSlices: ` +
-			`correct them, or put a number in the annotation`}, got.Problems)
+			`correct them, or put a number in the annotation`}, finding.Texts(got.Problems))
 	}
 
 	got, at = build("tcp", vms("http", 8080, "192.0.2.1"), vms("http", 9090))
@@ -166,7 +167,7 @@ func TestCheckedAddresses(t *testing.T) {
 	got, at := in(false)
 	require.Equal(t, []string{"10.1.0.1:80", "[fd00::1]:80"}, at)
 	require.Len(t, got.Problems, 7)
-	require.Contains(t, got.Problems, "annotation isthmus.dev/check: endpoint 169.254.169.254 is not checked: loopback, link-local and metadata addresses are not allowed")
+	require.Contains(t, finding.Texts(got.Problems), "annotation isthmus.dev/check: endpoint 169.254.169.254 is not checked: loopback, link-local and metadata addresses are not allowed")
 	require.EqualValues(t, 5, got.Service.Total())
 	_, at = in(true)
 	require.Equal(t, []string{"10.1.0.1:80", "127.0.0.1:80", "[::1]:80", "[fd00::1]:80"}, at)
@@ -180,7 +181,7 @@ func TestCheckedEndpointsAreBounded(t *testing.T) {
 	got, asked := checked(export.Input{Service: service(annotate(export.AnnotationCheck, "tcp:80")), Slices: slicesOf(slice(pods...))})
 	require.Len(t, asked, export.MaxChecked)
 	require.EqualValues(t, len(pods), got.Service.Ready(), "the rest still counts")
-	require.Equal(t, []string{"only 1024 of 1027 endpoints are checked: split them across several Services"}, got.Notes)
+	require.Equal(t, []string{"only 1024 of 1027 endpoints are checked: split them across several Services"}, finding.Texts(got.Notes))
 }
 
 // TestCheckedEndpointsCount: one that is down is not ready, in all that is said of it.
@@ -257,6 +258,6 @@ func TestCheckWithSelector(t *testing.T) {
 		got := build(text)
 		require.Nil(t, got.Service.Check, text)
 		require.Len(t, got.Problems, 1, text)
-		require.Contains(t, got.Problems[0], want)
+		require.Contains(t, got.Problems[0].Error(), want)
 	}
 }

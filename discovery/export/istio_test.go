@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // rule makes a DestinationRule of production.
@@ -158,7 +159,7 @@ spec:
   endpoints: [{address: user-service.production.svc.cluster.local}]
 `)
 	got := buildEntry(export.Options{}, nil, e)
-	require.Contains(t, strings.Join(got.Problems, "; "), `user-service.production.svc.cluster.local is a Service: remove the ServiceEntry, and give that Service the annotation `+
+	require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), `user-service.production.svc.cluster.local is a Service: remove the ServiceEntry, and give that Service the annotation `+
 		`isthmus.dev/export: "true" and isthmus.dev/aliases: users.api.example.com`)
 }
 
@@ -180,11 +181,11 @@ func TestOutlierDetection(t *testing.T) {
 		{"{baseEjectionTime: 48h}", 5, time.Hour, "baseEjectionTime is limited to 1h"},
 		{"{maxEjectionPercent: 10}", 5, 30 * time.Second, "are not used"},
 		{"{baseEjectionTime: soon}", -1, 0, `not used: baseEjectionTime "soon" is not a duration`},
-		{`{consecutive5xxErrors: "3"}`, -1, 0, "consecutive5xxErrors is string, want uint32"},
+		{`{consecutive5xxErrors: "3"}`, -1, 0, "spec.trafficPolicy.outlierDetection.consecutive5xxErrors is string, want uint32"},
+		{"[]", -1, 0, "spec.trafficPolicy.outlierDetection is array, want struct"},
 	} {
 		t.Run(tt.setting, func(t *testing.T) {
 			r := read[export.DestinationRule](t, "metadata: {namespace: shop, name: a}\nspec: {host: web.shop.global, trafficPolicy: {outlierDetection: "+tt.setting+"}}")
-			r.Bound(&export.Options{})
 			got := export.RoutingRules([]*export.DestinationRule{r}, &export.Options{}, func(_ *export.DestinationRule, problems, notes []string) {
 				findings := strings.Join(slices.Concat(problems, notes), "; ")
 				require.Equal(t, tt.finding == "", findings == "", findings)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // withAllGateways is a Service with a load balancer and node ports, in a cluster with a default gateway set and a tunnel.
@@ -75,13 +76,13 @@ func TestInvalidGatewayIsNeverPlaintext(t *testing.T) {
 	} {
 		got := export.Build(withAllGateways(annotate(export.AnnotationGateway, value)))
 		require.Equal(t, "tunnel", pathOf(t, got), value)
-		require.Contains(t, strings.Join(got.Problems, "; "), want)
+		require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), want)
 	}
 	for _, key := range []string{"isthmus.dev/gatway", "isthmus.io/gateway", "isthmus.dev/Gateway", "isthmus.dev/tunnel"} {
 		require.True(t, export.Reads(key), key)
 		got := export.Build(withAllGateways(annotate(key, "tunnel")))
 		require.Equal(t, "tunnel", pathOf(t, got), key)
-		require.Equal(t, []string{"annotation " + key + " is unknown: did you mean isthmus.dev/gateway?"}, got.Problems)
+		require.Equal(t, []string{"annotation " + key + " is unknown: did you mean isthmus.dev/gateway?"}, finding.Texts(got.Problems))
 	}
 	t.Run("cluster without a tunnel", func(t *testing.T) {
 		in := withAllGateways(annotate(export.AnnotationGateway, "tunel"))
@@ -96,7 +97,7 @@ func TestGatewayKeywordWithoutItsGateway(t *testing.T) {
 	for keyword, remedy := range map[string]string{"loadBalancer": "set type: LoadBalancer", "nodePort": "set type: NodePort"} {
 		got := export.Build(withAllGateways(clusterIP, annotate(export.AnnotationGateway, keyword)))
 		require.Equal(t, "tunnel", pathOf(t, got))
-		require.Contains(t, got.Problems[0], remedy)
+		require.Contains(t, got.Problems[0].Error(), remedy)
 	}
 	t.Run("pending load balancer", func(t *testing.T) {
 		in := withAllGateways(loadBalancer(), annotate(export.AnnotationGateway, "loadBalancer"))
@@ -104,7 +105,7 @@ func TestGatewayKeywordWithoutItsGateway(t *testing.T) {
 		got := export.Build(in)
 		require.True(t, got.Awaits)
 		require.Empty(t, got.Service.Gateways, "its node ports are not used")
-		require.Contains(t, got.Problems[0], "no address yet")
+		require.Contains(t, got.Problems[0].Error(), "no address yet")
 	})
 }
 
@@ -163,7 +164,7 @@ func TestMisspeltClientsStopsExport(t *testing.T) {
 		require.True(t, export.Reads(key), key)
 		got := export.Build(export.Input{Service: service(annotate(key, "west"))})
 		require.Equal(t, export.ReasonNoClients, got.Reason, key)
-		require.Equal(t, []string{"annotation " + key + " is unknown: did you mean isthmus.dev/clients?"}, got.Problems)
+		require.Equal(t, []string{"annotation " + key + " is unknown: did you mean isthmus.dev/clients?"}, finding.Texts(got.Problems))
 
 		e := entryBuilder(t, "resolution: STATIC\nports: [{number: 80, name: http}]\nendpoints: [{address: 192.0.2.20}]", key, "west")
 		require.Equal(t, export.ReasonNoClients, buildEntry(export.Options{}, nil, e).Reason, key)
@@ -183,6 +184,6 @@ func TestInvalidValueIsQuoted(t *testing.T) {
 	for _, pair := range [][2]string{{export.AnnotationClients, "West"}, {export.AnnotationClients, "west;central"}, {export.AnnotationExport, "yes"}} {
 		got := export.Build(export.Input{Service: service(annotate(pair[:]...))})
 		require.Nil(t, got.Service)
-		require.Contains(t, strings.Join(got.Problems, "; "), `"`+pair[1]+`"`)
+		require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), `"`+pair[1]+`"`)
 	}
 }

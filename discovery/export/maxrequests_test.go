@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // limited returns the input for a Service that is balanced per request.
@@ -27,8 +28,8 @@ func TestMaxRequests(t *testing.T) {
 		in.Published = publishedWithLimit
 		got := export.Build(in)
 		require.Equal(t, &discovery.Failover{MaxRequests: want}, got.Service.Failover, value)
-		require.NotRegexp(t, "max-requests", got.Problems, value)
-		require.NotRegexp(t, "max-requests", got.Notes, value)
+		require.NotRegexp(t, "max-requests", finding.Texts(got.Problems), value)
+		require.NotRegexp(t, "max-requests", finding.Texts(got.Notes), value)
 	}
 }
 
@@ -37,12 +38,12 @@ func TestInvalidMaxRequests(t *testing.T) {
 		in := limited(value)
 		got := export.Build(in)
 		require.Nil(t, got.Service.Failover, value)
-		require.Contains(t, got.Problems[0], `from 1 to 100000, so no limit applies: write it like "20", or remove it`, value)
+		require.Contains(t, got.Problems[0].Error(), `from 1 to 100000, so no limit applies: write it like "20", or remove it`, value)
 
 		in.Published = publishedWithLimit
 		got = export.Build(in)
 		require.Equal(t, &discovery.Failover{MaxRequests: 7}, got.Service.Failover, value)
-		require.Contains(t, got.Problems[0], "so the limit stays at 7", value)
+		require.Contains(t, got.Problems[0].Error(), "so the limit stays at 7", value)
 	}
 
 	entry := entryBuilder(t, "{resolution: STATIC, ports: [{name: http, number: 80}], endpoints: [{address: 192.0.2.20}]}",
@@ -55,9 +56,9 @@ func TestMaxRequestsWithoutEffect(t *testing.T) {
 	in := limited("20")
 	delete(in.Service.Annotations, export.AnnotationBalance)
 	got := export.Build(in)
-	require.Regexp(t, "max-requests has no effect on .*: set isthmus.dev/balance: request", got.Notes)
+	require.Regexp(t, "max-requests has no effect on .*: set isthmus.dev/balance: request", finding.Texts(got.Notes))
 	require.EqualValues(t, 20, got.Service.Failover.MaxRequests, "another cluster may opt in")
 
 	in.Service.Spec.Ports[0].Name = "redis"
-	require.Regexp(t, "max-requests has no effect without an HTTP port: if a port speaks HTTP", export.Build(in).Notes)
+	require.Regexp(t, "max-requests has no effect without an HTTP port: if a port speaks HTTP", finding.Texts(export.Build(in).Notes))
 }

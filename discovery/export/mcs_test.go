@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // TestImported: what ServiceImports repeat of a Service and its ServiceExport.
@@ -44,7 +45,7 @@ func TestImported(t *testing.T) {
 			got := export.Build(export.Input{Service: test.service, Export: &test.export})
 			require.Equal(t, test.want, got.Service.Imported)
 			require.Equal(t, test.problem != "", len(got.Problems) > 0)
-			require.Contains(t, strings.Join(got.Problems, "\n"), test.problem)
+			require.Contains(t, strings.Join(finding.Texts(got.Problems), "\n"), test.problem)
 		})
 	}
 }

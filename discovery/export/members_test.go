@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 const longPrefix = "production-cassandra-dc1-rack1-sts"
@@ -76,7 +77,7 @@ func TestLowestOrdinalsAreListed(t *testing.T) {
 	in := statefulSet(podsNamed("db", 1, 0, 1000))
 	require.ElementsMatch(t, listedNames(statefulSet(podsNamed("db", 1, 0, 250))), listedNames(in))
 	require.Len(t, export.Build(in).Problems, 1)
-	require.Contains(t, export.Build(in).Problems[0], "only 250 of 1000 members have a name in remote clusters: split")
+	require.Contains(t, export.Build(in).Problems[0].Error(), "only 250 of 1000 members have a name in remote clusters: split")
 }
 
 func TestGrowthOfOneStatefulSetLeavesTheNamesOfAnother(t *testing.T) {
@@ -170,7 +171,7 @@ func TestCrowdedClusterIsNamedAsTheCause(t *testing.T) {
 	for prefix, isCause := range map[string]bool{longPrefix: true, "db": false} {
 		in := statefulSet(podsNamed(prefix, 1, 0, 300))
 		in.IsCrowded = true
-		require.Equal(t, isCause, strings.Contains(export.Build(in).Problems[0], "near their quota"), prefix)
+		require.Equal(t, isCause, strings.Contains(export.Build(in).Problems[0].Error(), "near their quota"), prefix)
 	}
 }
 
@@ -191,7 +192,7 @@ func TestMachinesBehindTheTunnelAreReported(t *testing.T) {
 	tunnel := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: 7947, Kind: discovery.GatewayTunnel}
 	in.Cluster = &discovery.Cluster{Name: "east", Tunnel: []discovery.Gateway{tunnel}}
 
-	require.Contains(t, strings.Join(export.Build(in).Notes, "\n"), "the tunnel connects to only 250 of 400 ready endpoints")
+	require.Contains(t, strings.Join(finding.Texts(export.Build(in).Notes), "\n"), "the tunnel connects to only 250 of 400 ready endpoints")
 }
 
 func TestPodsThatShareOneName(t *testing.T) {
@@ -203,7 +204,7 @@ func TestPodsThatShareOneName(t *testing.T) {
 	result := export.Build(statefulSet(pods))
 	require.Len(t, result.Service.Endpoints, discovery.MaxEndpoints)
 	require.Empty(t, result.Problems)
-	require.Contains(t, strings.Join(result.Notes, "\n"), "only 250 of 300 ready endpoints")
+	require.Contains(t, strings.Join(finding.Texts(result.Notes), "\n"), "only 250 of 300 ready endpoints")
 }
 
 func TestMembersBehindGatewayLoseNothing(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -44,7 +45,14 @@ type outlierDetection struct {
 	MaxEjected int32 `json:"maxEjectionPercent"`
 	MinHealthy int32 `json:"minHealthPercent"`
 
-	invalid error // set by DestinationRule.UnmarshalJSON if a field has the wrong type
+	invalid error // set if a field has the wrong type
+}
+
+// UnmarshalJSON implements json.Unmarshaler. It keeps an error for convert to note, so that the rest of the rule still applies.
+func (o *outlierDetection) UnmarshalJSON(text []byte) error {
+	type fields outlierDetection // without this method, which would recurse
+	o.invalid = json.Unmarshal(text, (*fields)(o))
+	return nil
 }
 
 // convert returns the tunnel's settings, or nil if the outlier detection is nil or invalid.
@@ -53,7 +61,8 @@ func (o *outlierDetection) convert(r *report) *locality.Outliers {
 		return nil
 	}
 	if wrongType, ok := errors.AsType[*json.UnmarshalTypeError](o.invalid); ok {
-		r.note("outlierDetection is not used: %s is %.40s, want %s", wrongType.Field, wrongType.Value, wrongType.Type.Kind())
+		path := strings.TrimSuffix("spec.trafficPolicy.outlierDetection."+wrongType.Field, ".")
+		r.note("outlierDetection is not used: %s is %.40s, want %s", path, wrongType.Value, wrongType.Type.Kind())
 		return nil
 	}
 

@@ -62,7 +62,7 @@ func TestOwnSourceRangesGetANote(t *testing.T) {
 				return
 			}
 			require.Len(t, got.Notes, 1)
-			require.Contains(t, got.Notes[0], tt.want)
+			require.Contains(t, got.Notes[0].Error(), tt.want)
 		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // TestBuildFromManifest: a Service as people keep it in Git resolves if it has a gateway, or its owner is notified what is missing.
@@ -46,7 +47,7 @@ func TestBuildFromManifest(t *testing.T) {
 			got := export.Build(export.Input{Service: test.svc, Slices: test.slices, Opts: export.Options{Folder: true}, Cluster: &discovery.Cluster{Name: "west"}})
 			require.NotNil(t, got.Service, got.Reason)
 			require.Equal(t, test.want, fmt.Sprintf("%d/%d", got.Service.Ready(), got.Service.Total()))
-			require.Equal(t, test.problem, strings.Join(got.Problems, "; "))
+			require.Equal(t, test.problem, strings.Join(finding.Texts(got.Problems), "; "))
 			require.NotContains(t, got.Access.Remedy, "expose", "nobody creates anything")
 		})
 	}
@@ -100,7 +101,7 @@ func TestNoEndpoint(t *testing.T) {
 			require.Contains(t, got.Access.String(), test.problem)
 			require.Empty(t, got.Problems)
 			require.Equal(t, test.note != "", len(got.Notes) > 0, got.Notes)
-			require.Contains(t, strings.Join(got.Notes, "; "), test.note)
+			require.Contains(t, strings.Join(finding.Texts(got.Notes), "; "), test.note)
 		})
 	}
 }
@@ -141,7 +142,7 @@ func TestPortsWithoutBackend(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := export.Build(export.Input{Service: test.svc, Slices: test.slices})
-			require.Equal(t, test.want, strings.Join(got.Problems, "; "))
+			require.Equal(t, test.want, strings.Join(finding.Texts(got.Problems), "; "))
 			for i, leads := range test.leads {
 				require.Equal(t, leads, !got.Service.Ports[i].NoGateway, got.Service.Ports[i].Name)
 			}
@@ -159,7 +160,7 @@ func TestUnresolvableNames(t *testing.T) {
 		"all names below one":    {service(annotate(export.AnnotationAliases, "*.s3.corp.example")), `annotation isthmus.dev/aliases: host "*.s3.corp.example": wildcards are not supported: list each name`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			require.Contains(t, strings.Join(export.Build(export.Input{Service: test.svc}).Problems, "; "), test.want)
+			require.Contains(t, strings.Join(finding.Texts(export.Build(export.Input{Service: test.svc}).Problems), "; "), test.want)
 		})
 	}
 }
@@ -182,11 +183,11 @@ func TestNotes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			got := export.Build(export.Input{Service: service(), Ingresses: []*networkingv1.Ingress{ing}, Cluster: test.cluster})
 			if test.hurts {
-				require.Equal(t, why, got.Problems)
+				require.Equal(t, why, finding.Texts(got.Problems))
 				require.Empty(t, got.Notes)
 				return
 			}
-			require.Equal(t, why, got.Notes)
+			require.Equal(t, why, finding.Texts(got.Notes))
 			require.Empty(t, got.Problems)
 		})
 	}

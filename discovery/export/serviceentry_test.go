@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	paths "github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
@@ -232,9 +233,9 @@ func TestServiceEntry(t *testing.T) {
 			if test.problem == "" {
 				require.Empty(t, got.Problems)
 			} else {
-				require.Contains(t, strings.Join(got.Problems, "; "), test.problem)
+				require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), test.problem)
 			}
-			require.Equal(t, test.workloads != nil && got.Service != nil, strings.Contains(strings.Join(got.Notes, "; "), "WorkloadEntries only"), "there may be Pods, too")
+			require.Equal(t, test.workloads != nil && got.Service != nil, strings.Contains(strings.Join(finding.Texts(got.Notes), "; "), "WorkloadEntries only"), "there may be Pods, too")
 			if got.Service != nil {
 				require.Equal(t, discovery.KindExternal, got.Service.Kind)
 				require.Equal(t, created.Unix(), got.Service.ExportedAt)
@@ -403,7 +404,7 @@ func TestServiceEntryCheck(t *testing.T) {
 			})[0]
 			require.NotNil(t, got.Service)
 			require.Equal(t, test.want, text)
-			require.Contains(t, strings.Join(got.Problems, "; "), test.problem)
+			require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), test.problem)
 		})
 	}
 }
@@ -424,9 +425,9 @@ func TestHugeServiceEntry(t *testing.T) {
 	require.Len(t, got.Service.Endpoints, discovery.MaxEndpoints)
 	require.Len(t, got.Service.Ports, 32)
 	for _, problem := range []string{"only the first 32 of 5001 ports", "only the first 1024 of 5001 endpoints"} {
-		require.Contains(t, strings.Join(got.Problems, "; "), problem)
+		require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), problem)
 	}
-	require.Contains(t, strings.Join(got.Notes, "; "), "gateways are used")
+	require.Contains(t, strings.Join(finding.Texts(got.Notes), "; "), "gateways are used")
 
 	unrelated := entryBuilder(t, "hosts: [www.example.com]\n"+outside+http8080+"endpoints: [{address: 192.0.2.20}]")
 	require.Empty(t, unrelated.Spec)

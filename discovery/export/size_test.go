@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // longest is a host name of 251 bytes.
@@ -93,7 +94,7 @@ func TestGatewaysOfAServiceFit(t *testing.T) {
 	require.NotNil(t, got.Service, got.Reason)
 	require.Greater(t, len(got.Service.Gateways), 8)
 	require.Less(t, len(got.Service.Gateways), 20)
-	require.Contains(t, strings.Join(got.Notes, "; "), "gateways are used")
+	require.Contains(t, strings.Join(finding.Texts(got.Notes), "; "), "gateways are used")
 }
 
 // TestRecordLimitDropsEndpoints: a headless Service with many Pods and long aliases
@@ -132,5 +133,5 @@ func TestRecordLimitExceeded(t *testing.T) {
 	})})
 	require.Nil(t, got.Service)
 	require.Equal(t, export.ReasonBeyondBounds, got.Reason)
-	require.Contains(t, strings.Join(got.Problems, "; "), "remove some aliases or ports")
+	require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), "remove some aliases or ports")
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // withVersions returns a Service with Pods from 10.1.0.1 on. Odd ones are v1 and in zone a, even ones are v2, and the third is unready.
@@ -63,7 +64,7 @@ func TestSubsetsFitIntoTheRecord(t *testing.T) {
 		in.Subsets = append(in.Subsets, export.SubsetSelector{Name: fmt.Sprint("s", i), Labels: map[string]string{"version": "v2"}})
 	}
 	got := export.Build(in)
-	require.Contains(t, fmt.Sprint(got.Notes), "of their 48000 ready Pods get requests")
+	require.Contains(t, fmt.Sprint(finding.Texts(got.Notes)), "of their 48000 ready Pods get requests")
 	require.Len(t, got.Service.Subsets, discovery.MaxSubsets)
 	for _, s := range got.Service.Subsets {
 		require.EqualValues(t, 1500, s.Ready)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // tenantOptions are those of a cluster whose tunnel has a Pod at 10.1.0.99.
@@ -45,11 +46,11 @@ func TestIsolationConfinesAliases(t *testing.T) {
 			}
 			got := build(tenantOptions(true))
 			require.Equal(t, own, len(got.Service.Aliases) == 1)
-			require.Equal(t, !own, strings.Contains(strings.Join(got.Problems, ""), "security.trustedNamespaces"))
+			require.Equal(t, !own, strings.Contains(strings.Join(finding.Texts(got.Problems), ""), "security.trustedNamespaces"))
 
 			got = build(tenantOptions(false))
 			require.Len(t, got.Service.Aliases, 1)
-			require.Equal(t, !own, strings.Contains(strings.Join(got.Notes, ""), "security.isolateNamespaces"))
+			require.Equal(t, !own, strings.Contains(strings.Join(finding.Texts(got.Notes), ""), "security.isolateNamespaces"))
 
 			for _, o := range []export.Options{tenantOptions(true, "production"), {IsolateNamespaces: true, Folder: true}} {
 				got = build(o)
@@ -111,12 +112,12 @@ func TestIsolationRefusesWrittenEndpoints(t *testing.T) {
 
 			got = build(tenantOptions(false), nil)
 			require.NotNil(t, got.Service)
-			require.Contains(t, strings.Join(got.Notes, ""), "security.isolateNamespaces")
+			require.Contains(t, strings.Join(finding.Texts(got.Notes), ""), "security.isolateNamespaces")
 
 			for _, o := range []export.Options{tenantOptions(true, "production"), {IsolateNamespaces: true, Folder: true}} {
 				got = build(o, nil)
 				require.NotNil(t, got.Service)
-				require.NotContains(t, strings.Join(got.Notes, ""), "security.")
+				require.NotContains(t, strings.Join(finding.Texts(got.Notes), ""), "security.")
 			}
 		})
 	}
@@ -127,7 +128,7 @@ func TestProtectedEndpointsAreRefusedForEveryone(t *testing.T) {
 		for _, o := range []export.Options{tenantOptions(false), tenantOptions(true, "production")} {
 			got := build(o, neverChecked(t))
 			require.Nil(t, got.Service, name)
-			require.Contains(t, strings.Join(got.Problems, ""), "is a Pod of the tunnel", name)
+			require.Contains(t, strings.Join(finding.Texts(got.Problems), ""), "is a Pod of the tunnel", name)
 		}
 	}
 	for _, ip := range []string{"10.1.0.99", "10.001.0.99", "169.254.169.254", "fd00:ec2::254"} {
@@ -139,7 +140,7 @@ func TestProtectedEndpointsAreRefusedForEveryone(t *testing.T) {
 		slice.Endpoints[0].Addresses = append(slice.Endpoints[0].Addresses, "10.1.0.99")
 		got := export.Build(export.Input{Service: service(withSelector), Slices: slicesOf(slice), Opts: tenantOptions(false)})
 		require.Nil(t, got.Service)
-		require.Contains(t, strings.Join(got.Problems, ""), "is a Pod of the tunnel")
+		require.Contains(t, strings.Join(finding.Texts(got.Problems), ""), "is a Pod of the tunnel")
 	})
 	t.Run("the former address of a Pod that is down", func(t *testing.T) {
 		gone := pod{ip: "10.1.0.99", ready: new(false), serving: new(false)}
@@ -167,7 +168,7 @@ func TestRouteOfAnotherNamespace(t *testing.T) {
 	require.Len(t, build(tenantOptions(true, "stranger"), granted).Service.Gateways, 1)
 	got := build(tenantOptions(false), granted)
 	require.Len(t, got.Service.Gateways, 1)
-	require.Contains(t, got.Notes[0], "add stranger to security.trustedNamespaces")
+	require.Contains(t, got.Notes[0].Error(), "add stranger to security.trustedNamespaces")
 
 	t.Run("resolved only by a mesh", func(t *testing.T) {
 		r := tenantRoute(t, "False")

@@ -77,7 +77,7 @@ func TestTunnel(t *testing.T) {
 			svc.Spec.Ports = append(svc.Spec.Ports, corev1.ServicePort{Name: "s", Protocol: corev1.ProtocolSCTP, Port: 36412})
 		})})
 		require.Equal(t, []bool{false, false, true}, []bool{got.Service.Ports[0].NoGateway, got.Service.Ports[1].NoGateway, got.Service.Ports[2].NoGateway})
-		require.Equal(t, []string{"port 36412: the tunnel supports only TCP and UDP"}, got.Notes)
+		require.Equal(t, []string{"port 36412: the tunnel supports only TCP and UDP"}, finding.Texts(got.Notes))
 	})
 }
 
@@ -115,5 +115,5 @@ func TestClients(t *testing.T) {
 	}
 	in := export.Input{Service: service(annotate(export.AnnotationClients, "west", export.AnnotationGateway, "203.0.113.9"))}
 	require.Equal(t, []string{"annotation isthmus.dev/clients: unlisted clusters can't resolve the name, but any client that reaches a gateway of the Service can connect: " +
-		"set isthmus.dev/gateway: tunnel to refuse them"}, export.Build(in).Notes)
+		"set isthmus.dev/gateway: tunnel to refuse them"}, finding.Texts(export.Build(in).Notes))
 }
