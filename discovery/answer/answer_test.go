@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // world is what a watcher of cluster west knows. Tests change it.
@@ -232,7 +233,7 @@ func TestMissingHeartbeats(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		require.LessOrEqual(t, d.Silent("east"), 5*time.Second)
-		require.Equal(t, locality.Fresh, d.Freshness("east"))
+		require.Equal(t, liveness.Fresh, d.Freshness("east"))
 		time.Sleep(time.Minute)
 		require.Greater(t, d.Silent("east"), time.Minute)
 	})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
@@ -57,6 +56,6 @@ func (t *tracker) Age(cluster string) string {
 }
 
 // Freshness classifies a cluster by the age of its last heartbeat.
-func (t *tracker) Freshness(cluster string) locality.Freshness {
+func (t *tracker) Freshness(cluster string) liveness.Freshness {
 	return t.liveness.State().Freshness(cluster)
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
@@ -57,8 +56,8 @@ func TestPartitionDemotesNoCluster(t *testing.T) {
 					time.Sleep(time.Second)
 					synctest.Wait()
 					want := tt.demotedAt > 0 && second >= tt.demotedAt
-					require.Equal(t, want, d.Freshness("primary") == locality.Silent, "primary after %d s", second)
-					require.NotEqual(t, locality.Silent, d.Freshness("standby"), "standby after %d s", second)
+					require.Equal(t, want, d.Freshness("primary") == liveness.Silent, "primary after %d s", second)
+					require.NotEqual(t, liveness.Silent, d.Freshness("standby"), "standby after %d s", second)
 				}
 			})
 		})
@@ -99,5 +98,5 @@ func TestSharedTracker(t *testing.T) {
 	require.Nil(t, tracker.State())
 
 	tracker.Update(liveness.Input{Now: time.Now(), Clusters: *w.table.Records(), Local: "west", Heard: heard})
-	require.Equal(t, locality.Frozen, d.Freshness("east"))
+	require.Equal(t, liveness.Frozen, d.Freshness("east"))
 }

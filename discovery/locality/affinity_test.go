@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // clients are the numbers of Pods in some nodes' ranges.
@@ -54,7 +55,7 @@ func TestAffinityIsStable(t *testing.T) {
 		default: // what is in another tier may do as it likes
 			i = slices.IndexFunc(candidates, func(c locality.Candidate) bool { return c.Cluster == []string{"far", "last"}[i%2] })
 			candidates[i].Ready = random.Uint32N(10)
-			candidates[i].Freshness = locality.Freshness(random.IntN(3))
+			candidates[i].Freshness = liveness.Freshness(random.IntN(3))
 			candidates[i].Gateway = locality.Gateway(random.IntN(3))
 		}
 		require.Equal(t, before, homes(locality.Decide(viewer, policy, candidates), candidates, all))
@@ -76,7 +77,7 @@ func TestAffinityMinimalDisruption(t *testing.T) {
 		case 0:
 			c.Gateway = locality.Gateway(random.IntN(3))
 		case 1:
-			c.Freshness = locality.Freshness(random.IntN(3))
+			c.Freshness = liveness.Freshness(random.IntN(3))
 		case 2:
 			c.Weight = random.Uint32N(4)
 		case 3:

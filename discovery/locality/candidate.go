@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
@@ -23,7 +24,7 @@ type Candidate struct {
 	Health pathhealth.Health
 	// Freshness indicates whether the candidate's record may be stale. It is ignored for the local cluster, whose
 	// watchers deliver all records.
-	Freshness Freshness
+	Freshness liveness.Freshness
 
 	// RTT is the smoothed round-trip time to the nearest gateway, 0 if none was measured.
 	RTT time.Duration

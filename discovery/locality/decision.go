@@ -1,6 +1,10 @@
 package locality
 
-import "github.com/isthmus-dns/isthmus/discovery"
+import (
+	"github.com/isthmus-dns/isthmus/discovery"
+
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+)
 
 // Decide divides a service's answers among the candidates, for the clients of one viewer. The policy is the service's,
 // compiled from viewer.Routing. The order of the candidates affects only the order of the verdicts.
@@ -81,12 +85,12 @@ func (d *decision) placeCandidates() {
 		// Silent and Frozen clusters both send no heartbeats. A Frozen one stopped together with most others, so the
 		// fault is probably local, and only a Silent one is demoted.
 		isRemote := !isLocal(d.order.viewer, c)
-		isSilent := isRemote && c.Freshness == Silent
+		isSilent := isRemote && c.Freshness == liveness.Silent
 
 		v := &d.verdicts[i]
 		v.Band = NextBand(c.Band, c.RTT) // its range of round-trip times, for tiers by latency
-		v.Stale = isRemote && c.Freshness != Fresh
-		v.frozen = isRemote && c.Freshness == Frozen
+		v.Stale = isRemote && c.Freshness != liveness.Fresh
+		v.frozen = isRemote && c.Freshness == liveness.Frozen
 		v.keepsTier = c.Health.KeepsTier
 
 		place := &d.placements[i]

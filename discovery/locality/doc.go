@@ -10,7 +10,6 @@
 //	rules.go, validate.go  `routing` as written in watcher.yaml
 //	policy.go, pattern.go  the rules that apply to one service
 //	candidate.go           the state of one cluster
-//	freshness.go           whether it has stopped sending heartbeats
 //
 // Its steps:
 //

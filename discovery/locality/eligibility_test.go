@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
@@ -43,12 +44,12 @@ func TestEligibility(t *testing.T) {
 		},
 		{
 			name:       "a cluster that is down comes before one that is also silent",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: Silent}, {Cluster: "far", Gateway: GatewayDown}},
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Silent}, {Cluster: "far", Gateway: GatewayDown}},
 			want:       []outcome{out(ReasonDownSilent), in(ReasonPanic)},
 		},
 		{
 			name:       "a cluster that is down and silent is the last resort",
-			candidates: []Candidate{{Cluster: "local", Ready: 0, Total: 2}, {Cluster: "far", Gateway: GatewayDown, Freshness: Silent}},
+			candidates: []Candidate{{Cluster: "local", Ready: 0, Total: 2}, {Cluster: "far", Gateway: GatewayDown, Freshness: liveness.Silent}},
 			want:       []outcome{out(ReasonNoReady), in(ReasonLastResort)},
 		},
 		{
@@ -79,7 +80,7 @@ func TestEligibility(t *testing.T) {
 		},
 		{
 			name:       "and without heartbeats",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: Silent, Health: held}, {Cluster: "far"}},
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Silent, Health: held}, {Cluster: "far"}},
 			want:       []outcome{in(ReasonLastResort), standby(ReasonStandby)},
 		},
 		{
@@ -120,7 +121,7 @@ func TestEligibility(t *testing.T) {
 		{
 			name: "Health takes out a cluster on a shared network",
 			candidates: []Candidate{
-				{Cluster: "zone", Reach: ByEndpoint, Health: pathhealth.Health{IsDown: true}, Freshness: Silent},
+				{Cluster: "zone", Reach: ByEndpoint, Health: pathhealth.Health{IsDown: true}, Freshness: liveness.Silent},
 				{Cluster: "far"},
 			},
 			want: []outcome{out(ReasonDownSilent), in(ReasonChosen)},
@@ -141,7 +142,7 @@ func TestEligibility(t *testing.T) {
 		},
 		{
 			name:       "a cluster that is down during a cut-off does not count as silent",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: Frozen}, {Cluster: "far", Gateway: GatewayDown}},
+			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Frozen}, {Cluster: "far", Gateway: GatewayDown}},
 			want:       []outcome{in(ReasonPanic), standby(ReasonStandby)},
 		},
 
@@ -153,7 +154,7 @@ func TestEligibility(t *testing.T) {
 		},
 		{
 			name:       "a drained cluster comes after a silent one",
-			candidates: []Candidate{{Cluster: "local", Spare: true}, {Cluster: "far", Freshness: Silent}},
+			candidates: []Candidate{{Cluster: "local", Spare: true}, {Cluster: "far", Freshness: liveness.Silent}},
 			want:       []outcome{out(ReasonDrained), in(ReasonChosen)},
 		},
 		{
@@ -233,7 +234,7 @@ func TestEligibility(t *testing.T) {
 		},
 		{
 			name:       "a silent primary stays",
-			candidates: []Candidate{{Cluster: "local", Priority: 1}, {Cluster: "far", Gateway: GatewayUp, Freshness: Silent}},
+			candidates: []Candidate{{Cluster: "local", Priority: 1}, {Cluster: "far", Gateway: GatewayUp, Freshness: liveness.Silent}},
 			want:       []outcome{standby(ReasonStandby), in(ReasonChosen)},
 		},
 		{
@@ -284,27 +285,27 @@ func TestEligibility(t *testing.T) {
 		// Missing heartbeats.
 		{
 			name:       "a silent cluster moves down exactly one tier",
-			candidates: []Candidate{{Cluster: "zone", Freshness: Silent}, {Cluster: "region"}, {Cluster: "far"}},
+			candidates: []Candidate{{Cluster: "zone", Freshness: liveness.Silent}, {Cluster: "region"}, {Cluster: "far"}},
 			want:       []outcome{in(ReasonChosen), in(ReasonChosen), standby(ReasonStandby)},
 		},
 		{
 			name:       "a silent cluster of the last tier comes after the others of that tier",
-			candidates: []Candidate{{Cluster: "far", Freshness: Silent}, {Cluster: "far"}},
+			candidates: []Candidate{{Cluster: "far", Freshness: liveness.Silent}, {Cluster: "far"}},
 			want:       []outcome{standby(ReasonStandby), in(ReasonChosen)},
 		},
 		{
 			name:       "a silent cluster keeps its tier if its Health says so",
-			candidates: []Candidate{{Cluster: "zone", Freshness: Silent, Health: pathhealth.Health{KeepsTier: true}}, {Cluster: "region"}},
+			candidates: []Candidate{{Cluster: "zone", Freshness: liveness.Silent, Health: pathhealth.Health{KeepsTier: true}}, {Cluster: "region"}},
 			want:       []outcome{in(ReasonChosen), standby(ReasonStandby)},
 		},
 		{
 			name:       "a silent cluster keeps its tier while the local one is cut off",
-			candidates: []Candidate{{Cluster: "zone", Freshness: Frozen}, {Cluster: "region"}},
+			candidates: []Candidate{{Cluster: "zone", Freshness: liveness.Frozen}, {Cluster: "region"}},
 			want:       []outcome{in(ReasonChosen), standby(ReasonStandby)},
 		},
 		{
 			name:       "the local cluster is never silent",
-			candidates: []Candidate{{Cluster: "local", Freshness: Silent}, {Cluster: "zone"}},
+			candidates: []Candidate{{Cluster: "local", Freshness: liveness.Silent}, {Cluster: "zone"}},
 			want:       []outcome{in(ReasonChosen), standby(ReasonStandby)},
 		},
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // read makes a candidate of a line:
@@ -37,9 +38,9 @@ func read(t testing.TB, line string) locality.Candidate {
 		case "down":
 			c.Gateway = locality.GatewayDown
 		case "silent":
-			c.Freshness = locality.Silent
+			c.Freshness = liveness.Silent
 		case "frozen":
-			c.Freshness = locality.Frozen
+			c.Freshness = liveness.Frozen
 		case "drained":
 			c.Drained = true
 		case "spare":

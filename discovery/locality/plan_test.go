@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 var viewer = discovery.Viewer{
@@ -239,7 +240,7 @@ func TestLocalClusterIsNeverStale(t *testing.T) {
 	local := candidate("west", "us-west1/us-west1-a", 1)
 	want := locality.Decide(viewer, locality.Policy{}, []locality.Candidate{local}).Verdicts
 
-	for _, freshness := range []locality.Freshness{locality.Silent, locality.Frozen} {
+	for _, freshness := range []liveness.Freshness{liveness.Silent, liveness.Frozen} {
 		local.Freshness = freshness
 		got := locality.Decide(viewer, locality.Policy{}, []locality.Candidate{local}).Verdicts
 		require.Equal(t, want, got, freshness)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 var places = []string{"", "us-west1", "us-west1/us-west1-a", "us-west1/us-west1-a/r1", "us-west1/us-west1-b", "us-central1/us-central1-a", "us-east1/us-east1-b"}
@@ -57,7 +58,7 @@ func drawCandidates(t *rapid.T) []locality.Candidate {
 			Ready: count.Draw(t, "ready"), Total: count.Draw(t, "total"), Weight: count.Draw(t, "weight"),
 			Reach:     rapid.SampledFrom([]locality.Reach{locality.ByGateway, locality.ByGateway, locality.ByEndpoint, locality.ByService, locality.NoGateway, locality.Unresolved, locality.NoHost, locality.Refused, 77}).Draw(t, "reach"),
 			Gateway:   locality.Gateway(rapid.IntRange(0, 5).Draw(t, "gateway")),
-			Freshness: locality.Freshness(rapid.IntRange(0, 3).Draw(t, "freshness")),
+			Freshness: liveness.Freshness(rapid.IntRange(0, 3).Draw(t, "freshness")),
 			RTT:       time.Duration(rapid.OneOf(rapid.Int64Range(0, 1e9), rapid.Int64()).Draw(t, "rtt")),
 			Band:      locality.Band(rapid.Uint8Range(0, 12).Draw(t, "band")),
 			Drained:   rapid.IntRange(0, 9).Draw(t, "drained") == 0,
@@ -83,7 +84,7 @@ func need(from discovery.Viewer, c locality.Candidate) int {
 	switch {
 	case !lives(c):
 		return 6
-	case gateway == locality.GatewayDown && c.Freshness == locality.Silent && (from.Cluster == "" || c.Cluster != from.Cluster):
+	case gateway == locality.GatewayDown && c.Freshness == liveness.Silent && (from.Cluster == "" || c.Cluster != from.Cluster):
 		return 5
 	case gateway == locality.GatewayDown:
 		return 4

@@ -2,12 +2,12 @@ package locality_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
@@ -41,7 +41,7 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a lost cluster",
-			east: locality.Candidate{Health: healthOf(pathhealth.ClusterLost), Freshness: locality.Silent},
+			east: locality.Candidate{Health: healthOf(pathhealth.ClusterLost), Freshness: liveness.Silent},
 			want: "no heartbeat, and no check gets a reply",
 		},
 		{
@@ -51,12 +51,12 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a more serious problem comes first",
-			east: locality.Candidate{Health: healthOf(pathhealth.PathLost), Freshness: locality.Frozen}, hasNoReady: true,
+			east: locality.Candidate{Health: healthOf(pathhealth.PathLost), Freshness: liveness.Frozen}, hasNoReady: true,
 			want: "no ready endpoint",
 		},
 		{
 			name: "a single writer that stays",
-			east: locality.Candidate{Health: healthOf(pathhealth.HeldForOneWriter), Freshness: locality.Silent}, isOnlyOne: true,
+			east: locality.Candidate{Health: healthOf(pathhealth.HeldForOneWriter), Freshness: liveness.Silent}, isOnlyOne: true,
 			want: "no heartbeat, and no check gets a reply, but priorities or a failover delay keep it",
 		},
 		{
@@ -66,12 +66,12 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a lost cluster without an alternative",
-			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Freshness: locality.Silent}, isOnlyOne: true,
+			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Freshness: liveness.Silent}, isOnlyOne: true,
 			want: "no heartbeat, and no check gets a reply, but no cluster can take over",
 		},
 		{
 			name: "a cut-off is named beside the cause",
-			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Freshness: locality.Frozen}, isOnlyOne: true,
+			east: locality.Candidate{Health: healthOf(pathhealth.NoAlternative), Freshness: liveness.Frozen}, isOnlyOne: true,
 			want: "no heartbeat, and no check gets a reply, but no cluster can take over; " +
 				"no heartbeat from most clusters: local cluster is cut off",
 		},
@@ -82,12 +82,12 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a silent cluster",
-			east: locality.Candidate{Freshness: locality.Silent}, isOnlyOne: true,
+			east: locality.Candidate{Freshness: liveness.Silent}, isOnlyOne: true,
 			want: "nearest available; no heartbeat, demoted one tier",
 		},
 		{
 			name: "a silent cluster that keeps its tier",
-			east: locality.Candidate{Freshness: locality.Silent, Health: pathhealth.Health{KeepsTier: true}}, isOnlyOne: true,
+			east: locality.Candidate{Freshness: liveness.Silent, Health: pathhealth.Health{KeepsTier: true}}, isOnlyOne: true,
 			want: "nearest available; no heartbeat",
 		},
 		{
@@ -124,11 +124,4 @@ func TestRuleNamesTheCause(t *testing.T) {
 
 func TestInvalidTierIsOut(t *testing.T) {
 	require.Equal(t, "out", locality.Tier(locality.Tiers).String())
-}
-
-// TestJudgeForwards: the released name keeps its meaning.
-func TestJudgeForwards(t *testing.T) {
-	got, isCutOff := locality.Judge([]time.Duration{0, locality.SilentAfter, time.Minute, time.Hour})
-	require.Equal(t, []locality.Freshness{locality.Fresh, locality.Frozen, locality.Frozen, locality.Silent}, got)
-	require.True(t, isCutOff)
 }

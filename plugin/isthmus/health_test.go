@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dnscause"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
@@ -148,10 +149,10 @@ func TestSilentClusters(t *testing.T) {
 		}
 		heard(nil)
 		shares(map[string]float64{zone: 1}, "all are heard")
-		heard(map[string]time.Duration{"zone": locality.SilentAfter - 2*time.Second})
+		heard(map[string]time.Duration{"zone": liveness.SilentAfter - 2*time.Second})
 		shares(map[string]float64{zone: 1}, "a moment before")
 
-		heard(map[string]time.Duration{"zone": locality.SilentAfter})
+		heard(map[string]time.Duration{"zone": liveness.SilentAfter})
 		shares(map[string]float64{zone: 2. / 3, next: 1. / 3}, "silent: one tier down")
 		for range 50 {
 			stale, m := s.staleAnswer("web.shop.global A")
@@ -180,7 +181,7 @@ func TestSilentClusters(t *testing.T) {
 		// They come back one by one. The last one is not moved for being the last.
 		heard(map[string]time.Duration{"zone": time.Minute})
 		shares(map[string]float64{zone: 1}, "others are heard again")
-		for range locality.SilentAfter / time.Second {
+		for range liveness.SilentAfter / time.Second {
 			heard(map[string]time.Duration{"zone": time.Minute})
 		}
 		shares(map[string]float64{zone: 2. / 3, next: 1. / 3}, "it is really silent")
@@ -198,7 +199,7 @@ func TestClusterWithoutHeartbeat(t *testing.T) {
 			w.hear(map[string]time.Duration{"region": 0, "far": 0})
 			synctest.Wait()
 			stale, _ := s.staleAnswer("zone.web.shop.global A")
-			require.Equal(t, at > locality.SilentAfter, stale, "after %v", at)
+			require.Equal(t, at > liveness.SilentAfter, stale, "after %v", at)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 const metricPrefix = plugin.Namespace + "_" + pluginName + "_"
@@ -119,7 +120,7 @@ func (c linkCollector) Collect(ch chan<- prometheus.Metric) {
 // collectTables sends the size and the freshness of the links' tables.
 func collectTables(all []*sharedLink, ch chan<- prometheus.Metric) {
 	var clusters, services, stale float64
-	var remoteByFreshness [locality.Frozen + 1]float64
+	var remoteByFreshness [liveness.Frozen + 1]float64
 	for _, l := range all {
 		view := l.View()
 		for _, state := range l.Table().Clusters() {
@@ -135,7 +136,7 @@ func collectTables(all []*sharedLink, ch chan<- prometheus.Metric) {
 	}
 
 	for freshness, n := range remoteByFreshness {
-		sendGauge(ch, freshnessDesc, n, locality.Freshness(freshness).String())
+		sendGauge(ch, freshnessDesc, n, liveness.Freshness(freshness).String())
 	}
 	sendGauge(ch, clustersDesc, clusters)
 	sendGauge(ch, servicesDesc, services)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
@@ -64,7 +64,7 @@ func TestConnectGuides(t *testing.T) {
 	// To the others, west is gone. Unlike a stopped cluster, it still has its logs if the test fails.
 	f.rig.mustRun(t, "partition", "1", "2")
 	f.rig.mustRun(t, "partition", "1", "4")
-	unreachable := time.After(locality.SilentAfter + 5*time.Second)
+	unreachable := time.After(liveness.SilentAfter + 5*time.Second)
 	subtest("Retire", "replace-and-restore.md", s.followRetirement)
 	<-unreachable // so that the rebuild does not depend on the retirement
 	subtest("Rebuild", "replace-and-restore.md", followRebuild)

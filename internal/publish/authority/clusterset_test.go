@@ -23,7 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
@@ -266,7 +266,7 @@ func (s *site) updateSettings() {
 	for _, remote := range s.set.sites {
 		switch age := time.Since(s.heardAt[remote.name]); {
 		case remote == s:
-		case age >= locality.SilentAfter:
+		case age >= liveness.SilentAfter:
 			settings.Silent = append(settings.Silent, remote.name)
 		case age < sighting.FreshFor-gossipEvery && (*s.table.Sightings())[remote.name] != nil:
 			settings.Observers = append(settings.Observers, remote.name)

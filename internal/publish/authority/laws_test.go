@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
 // TestLawsOfFailover generates ingresses and faults, and compares the name servers and `failover check` with a model of visitors.
@@ -182,7 +182,7 @@ func (s *scenario) run(c *clusterset, held map[string]int) {
 	if promise != "" {
 		held["promised "+promise]++
 		if promise == "ingress" { // a name server that no standby admits waits for the heartbeats to end
-			c.wait(locality.SilentAfter - failover)
+			c.wait(liveness.SilentAfter - failover)
 		}
 		requireServed(c, "failover check has promised it")
 	}

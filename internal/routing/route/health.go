@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
@@ -32,7 +33,7 @@ func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) path
 	}
 
 	// A silent cluster drops one tier, unless a check proves it alive. Heartbeats alone never move a single writer.
-	lacksHeartbeats := r.Freshness == locality.Silent || cause.Evidence() == pathhealth.ByHeartbeats
+	lacksHeartbeats := r.Freshness == liveness.Silent || cause.Evidence() == pathhealth.ByHeartbeats
 	keepsTier := v.isProvenAlive(r, s, cause) || lacksHeartbeats && service.mayHaveOneWriter()
 
 	return pathhealth.Health{

@@ -5,6 +5,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
@@ -15,7 +16,7 @@ import (
 func (w World) Healed() World {
 	w.Observe = nil
 	return w.assuming(func(exports *Exports, e *Export) {
-		e.Candidate.Gateway, e.Candidate.Freshness, e.DownPorts = locality.GatewayUp, locality.Fresh, nil
+		e.Candidate.Gateway, e.Candidate.Freshness, e.DownPorts = locality.GatewayUp, liveness.Fresh, nil
 		e.Candidate.Health = pathhealth.Health{}
 
 		if e.Total > 0 || exports.IsLocal(e) { // a remote cluster without Pods is no part of the service

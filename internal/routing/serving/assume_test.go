@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -19,7 +19,7 @@ func TestHealed(t *testing.T) {
 	}{
 		{name: "failed checks pass", export: export{cluster: "east", failsCheck: true, downPorts: []serving.Port{tcp80}}, want: "east"},
 		{name: "a path that is down is up", export: export{cluster: "east", isPathDown: true}, want: "east"},
-		{name: "heartbeats arrive", export: export{cluster: "east", freshness: locality.Silent}, want: "east"},
+		{name: "heartbeats arrive", export: export{cluster: "east", freshness: liveness.Silent}, want: "east"},
 		{name: "ejections end", export: export{cluster: "east", observed: serving.Failing}, want: "east"},
 		{name: "all Pods are ready", export: export{cluster: "east", pods: noneReady}, want: "east"},
 		{name: "a local Service without Pods has one", export: export{cluster: "west", pods: noPods}, want: "west"},

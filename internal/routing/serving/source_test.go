@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
@@ -49,7 +50,7 @@ type export struct {
 	downPorts  []serving.Port
 	isPathDown bool // by other evidence than its own check
 	isHeld     bool // the watcher has no proof yet that its fault is its own
-	freshness  locality.Freshness
+	freshness  liveness.Freshness
 
 	isDrained   bool
 	priority    uint32
