@@ -25,13 +25,9 @@ type Conflict struct {
 // same network are skipped, because an address is unique there.
 //
 // The local addresses are those of the cluster's gateways, and those in holders, which describes its nodes and load
-// balancers, as in {10.0.0.5: "node n1"}. hosts resolves the remote gateways that have a host name.
-func Conflicts(t *Table, cluster string, holders map[netip.Addr]string, hosts *GatewayStates) []Conflict {
-	return ConflictsTrusting(t, cluster, holders, hosts, func(string) bool { return true })
-}
-
-// ConflictsTrusting is [Conflicts], but the gateways of a local service count only if its namespace is trusted.
-func ConflictsTrusting(
+// balancers, as in {10.0.0.5: "node n1"}. hosts resolves the remote gateways that have a host name. The gateways of a
+// local service count only if its namespace is trusted.
+func Conflicts(
 	t *Table, cluster string, holders map[netip.Addr]string, hosts *GatewayStates, trusted func(namespace string) bool,
 ) []Conflict {
 	records := *t.Records()

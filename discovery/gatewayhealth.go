@@ -41,12 +41,6 @@ func (a GatewayAddress) Plain() GatewayAddress {
 	return a
 }
 
-// State returns the state that applies to a port.
-func (g *GatewayStates) State(cluster string, at GatewayAddress) GatewayState {
-	_, s := g.Find(cluster, at)
-	return s
-}
-
 // Find returns the state that applies to a port, and its key: the port if that has a state of its own, or else its
 // WholeAddress. Pass port 0 for a service without TCP ports, which can't be checked.
 func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress, GatewayState) {

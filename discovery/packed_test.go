@@ -70,7 +70,7 @@ func TestEntriesAreLimited(t *testing.T) {
 		table.Lookup(s.Key()).SetMemo(t, true)
 	}
 	kept := 0
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		if e.Memo(t) != nil {
 			kept++
 		}

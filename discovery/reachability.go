@@ -32,11 +32,6 @@ const NotReached = "other clusters can't reach it"
 // RemedyExpose is how the remedy for a missing gateway begins. It needs an API server.
 const RemedyExpose = "let Kubernetes make one (expose in watcher.yaml), or "
 
-// RemedyTunnel says how a cluster gets a tunnel.
-//
-// Deprecated: it does not hold after `isthmus connect --no-tunnel`. Read [Access.Remedy].
-const RemedyTunnel = "repeat `isthmus connect`, which installs one. Without Kubernetes, write `tunnel` into watcher.yaml"
-
 // AccessTo returns how clients in other clusters reach a service of this one. Logs,
 // Events, conditions and the API all show this text. It depends on what the cluster
 // publishes, and not on whether gateways answer.

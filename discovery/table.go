@@ -107,13 +107,8 @@ func (t *Table) LayoutOf(cluster string) uint64 {
 // Changed returns a channel that is closed at the next change of the table.
 func (t *Table) Changed() <-chan struct{} { return t.changed.Changed() }
 
-// Walk calls f for each entry, in no order, until f returns false. Entries
-// that change meanwhile may be seen in either state.
-func (t *Table) Walk(f func(*Entry) bool) {
-	t.services.Range(func(_ Key, r *row) bool { return f(new(entryBuffer).unpack(r)) })
-}
-
-// Scan is Walk without allocations. An entry and its services are valid only until f returns.
+// Scan calls f for each entry, in no order, until f returns false. Entries that change meanwhile may be seen in either state.
+// An entry and its services are valid only until f returns, because Scan reuses their memory.
 func (t *Table) Scan(f func(*Entry) bool) {
 	var buffer entryBuffer
 	t.services.Range(func(_ Key, r *row) bool { return f(buffer.unpack(r)) })

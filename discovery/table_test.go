@@ -161,7 +161,7 @@ func TestReadersWhileTheTableChanges(t *testing.T) {
 		}
 		apply("east", u)
 		entries := 0
-		table.Walk(func(*discovery.Entry) bool { entries++; return true })
+		table.Scan(func(*discovery.Entry) bool { entries++; return true })
 		require.Equal(t, many+len(stays)+1, entries)
 		apply("west", discovery.Update{Services: []*discovery.Service{service("here", "one", 1), service("here", "two", 1, "shop.example")}})
 		apply("west", discovery.Update{Services: []*discovery.Service{service("here", "one", 1, "shop.example")}, Removed: []discovery.Key{"two.here"}})
@@ -234,7 +234,7 @@ func TestTableConverges(t *testing.T) {
 			got[cluster] = map[discovery.Key]uint32{}
 		}
 		namespaces := map[string]bool{}
-		table.Walk(func(e *discovery.Entry) bool {
+		table.Scan(func(e *discovery.Entry) bool {
 			namespace, _ := e.Key.Split()
 			namespaces[namespace] = true
 			for _, c := range e.Candidates {
@@ -282,10 +282,9 @@ func BenchmarkLookup(b *testing.B) {
 func BenchmarkLookupMap(b *testing.B) {
 	table, keys := largeTable()
 	entries := make(map[discovery.Key]*discovery.Entry, large)
-	table.Walk(func(e *discovery.Entry) bool {
-		entries[e.Key] = e
-		return true
-	})
+	for _, key := range keys {
+		entries[key] = table.Lookup(key)
+	}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		if entries[keys[i%large]] == nil {

@@ -65,7 +65,7 @@ func TestConflicts(t *testing.T) {
 			other := &discovery.Cluster{Name: "east", Network: tt.network}
 			table.Apply("east", discovery.Update{Whole: true, Cluster: other, Services: []*discovery.Service{behind("app", tt.gateways)}}, discovery.Version{Epoch: 1, Seq: 1})
 			hosts := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{"east": {"lb.east.example": {netip.MustParseAddr("192.168.1.11")}}})
-			found := discovery.Conflicts(table, "west", holders, hosts)
+			found := discovery.Conflicts(table, "west", holders, hosts, func(string) bool { return true })
 			var got, common []string
 			for _, c := range found {
 				require.Equal(t, "east", c.Cluster)
@@ -121,7 +121,7 @@ func TestSharedLoadBalancer(t *testing.T) {
 				table.Apply(cluster, update, discovery.Version{Epoch: 1, Seq: 1})
 			}
 
-			found := discovery.Conflicts(table, "west", nil, nil)
+			found := discovery.Conflicts(table, "west", nil, nil, func(string) bool { return true })
 			require.NotEmpty(t, found)
 			require.Equal(t, tt.wantTaken, discovery.FormatTaken(found))
 		})

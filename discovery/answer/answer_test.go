@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // world is what a watcher of cluster west knows. Tests change it.
@@ -174,17 +175,17 @@ func TestGatewaysShareOnePort(t *testing.T) {
 func TestHostileGateways(t *testing.T) {
 	w := newWorld(t)
 	w.publish("hostile", "", "", hostile())
-	route := w.decider().Decide(w.table.Lookup("web.shop")).Routes[0]
-	require.Len(t, route.V4, answer.MaxAddresses)
-	require.Len(t, route.V6, answer.MaxAddresses)
+	got := w.decider().Decide(w.table.Lookup("web.shop")).Routes[0]
+	require.Len(t, got.V4, route.MaxAddresses)
+	require.Len(t, got.V6, route.MaxAddresses)
 	random := rand.New(rand.NewPCG(1, 2))
 	drawn := map[string]bool{}
 	for range 10_000 { // each answer has the addresses of one gateway, by weight
-		for _, ip := range route.Addresses(false, random.Uint64) {
+		for _, ip := range got.Addresses(false, random.Uint64) {
 			drawn[ip.String()] = true
 		}
 	}
-	require.LessOrEqual(t, len(drawn), answer.MaxAddresses)
+	require.LessOrEqual(t, len(drawn), route.MaxAddresses)
 }
 
 // hostile has as many gateways as a service may have, on many ports and of many weights.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -126,7 +127,7 @@ func (d *Decision) addressesOf(cluster int) (all []string) {
 
 		r := d.answerRoute(cluster, f)
 		ips := r.addressesIn(f)
-		for _, ip := range ips[:min(len(ips), MaxAddresses)] {
+		for _, ip := range ips[:min(len(ips), route.MaxAddresses)] {
 			all = append(all, ip.String())
 		}
 	}

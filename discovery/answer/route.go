@@ -11,9 +11,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// MaxAddresses limits the addresses per family in a route to a remote cluster.
-const MaxAddresses = route.MaxAddresses
-
 // Route is how clients reach a service in one cluster.
 type Route struct {
 	Reach locality.Reach
@@ -35,7 +32,7 @@ type Route struct {
 // NewRoute returns a route to the deduplicated addresses. Without any, its Reach is NoAddress.
 func NewRoute(reach locality.Reach, addrs []netip.Addr) Route {
 	r := Route{Reach: locality.NoAddress}
-	limit := MaxAddresses
+	limit := route.MaxAddresses
 	if reach == locality.ByService { // local endpoints are trusted and not limited
 		limit = len(addrs)
 	}

@@ -160,11 +160,6 @@ func verdictsOf(gateways *discovery.GatewayStates) map[string]*pathhealth.Cluste
 	return gateways.Verdicts
 }
 
-// Paths is the former name of View.
-//
-// Deprecated: Use View.
-func (t *tracker) Paths() *route.View { return t.View() }
-
 // View returns the view that decisions are made from, or nil until the clients' location is known.
 func (t *tracker) View() *route.View {
 	if s := t.current(); s != nil {

@@ -17,15 +17,6 @@ import (
 // and collects the findings of that source: its problems and harmless notes about objects. Other files add what the source
 // cannot see, and locate.go gives each finding its file and line.
 
-// Load runs [Check], and returns only the problems of its report.
-func Load(dir string, c kube.Config) ([]Problem, error) {
-	report, err := Check(dir, c)
-	if err != nil {
-		return nil, err
-	}
-	return report.Problems, nil
-}
-
 // Check reads a directory once, and reports what a watcher would make of it.
 //
 // Without a cluster in the settings, it does not check whether remote clusters can reach the Services, and accepts manifests

@@ -144,10 +144,10 @@ func TestRefusedObjectsBesideGoodOnes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			write(t, dir, "user.yaml", docs(test.text, serviceYAML("user"), sliceYAML("user", 1)))
-			problems, err := manifest.Load(dir, kube.Config{})
+			report, err := manifest.Check(dir, kube.Config{})
 			require.NoError(t, err)
-			require.Len(t, problems, 1)
-			require.Equal(t, test.want, problems[0].String())
+			require.Len(t, report.Problems, 1)
+			require.Equal(t, test.want, report.Problems[0].String())
 			start(t, dir).until("user.production=1")
 		})
 	}
@@ -170,11 +170,11 @@ func TestServicesFromGit(t *testing.T) {
 			dir := t.TempDir()
 			text := strings.Replace(test.text, "  clusterIP: 10.96.0.7\n", "  selector: {app: user}\n", 1)
 			write(t, dir, "a.yaml", text)
-			problems, err := manifest.Load(dir, kube.Config{Settings: kube.Settings{Cluster: &discovery.Cluster{}}}) // as for a watcher
+			report, err := manifest.Check(dir, kube.Config{Settings: kube.Settings{Cluster: &discovery.Cluster{}}}) // as for a watcher
 			require.NoError(t, err)
-			require.Len(t, problems, min(len(test.want), 1))
+			require.Len(t, report.Problems, min(len(test.want), 1))
 			for _, part := range test.want {
-				require.Contains(t, problems[0].String(), part)
+				require.Contains(t, report.Problems[0].String(), part)
 			}
 			r := start(t, dir)
 			r.until(test.service)

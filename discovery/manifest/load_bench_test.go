@@ -23,8 +23,8 @@ func BenchmarkLoad(b *testing.B) {
 	b.SetBytes(int64(text.Len()))
 	b.ReportAllocs()
 	for b.Loop() {
-		problems, err := manifest.Load(dir, kube.Config{})
+		report, err := manifest.Check(dir, kube.Config{})
 		require.NoError(b, err)
-		require.Empty(b, problems)
+		require.Empty(b, report.Problems)
 	}
 }

@@ -25,10 +25,10 @@ func load(t testing.TB, files map[string]string) []string {
 	for name, text := range files {
 		write(t, dir, name, text)
 	}
-	problems, err := manifest.Load(dir, kube.Config{})
+	report, err := manifest.Check(dir, kube.Config{})
 	require.NoError(t, err)
 	var out []string
-	for _, p := range problems {
+	for _, p := range report.Problems {
 		out = append(out, p.String())
 	}
 	return out
@@ -192,10 +192,10 @@ func TestLoadSymlinksPipesAndDirectories(t *testing.T) {
 	require.NoError(t, os.Symlink("nowhere", filepath.Join(dir, "dangling.yaml")))
 	require.NoError(t, os.Symlink("folder.yaml/x.yaml", filepath.Join(dir, "inside.yaml")))
 	makePipe(t, filepath.Join(dir, "pipe.yaml"))
-	problems, err := manifest.Load(dir, kube.Config{})
+	report, err := manifest.Check(dir, kube.Config{})
 	require.NoError(t, err)
 	var got []string
-	for _, p := range problems {
+	for _, p := range report.Problems {
 		got = append(got, p.String())
 	}
 	require.Equal(t, []string{
@@ -207,11 +207,11 @@ func TestLoadSymlinksPipesAndDirectories(t *testing.T) {
 }
 
 func TestLoadWithoutDirectory(t *testing.T) {
-	_, err := manifest.Load(filepath.Join(t.TempDir(), "none"), kube.Config{})
+	_, err := manifest.Check(filepath.Join(t.TempDir(), "none"), kube.Config{})
 	require.ErrorIs(t, err, os.ErrNotExist)
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
-	_, err = manifest.Load(file, kube.Config{})
+	_, err = manifest.Check(file, kube.Config{})
 	require.Error(t, err)
 }
 

@@ -31,7 +31,7 @@ type Source struct {
 	*kube.Source
 	dir      string
 	config   kube.Config
-	settings *atomic.Pointer[kube.Settings] // the last argument of Set, for reread; holds nil before the first
+	settings atomic.Pointer[kube.Settings] // the last argument of Set, for reread; holds nil before the first
 }
 
 // New checks that the directory is readable. It starts nothing. backupDir keeps the last valid version of each manifest across
@@ -62,11 +62,11 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	d.report = func(problems []string) {
 		source.Tell(kube.Finding{Kind: "manifest", Findings: finding.FromTexts(finding.ExportProblem, problems...)})
 	}
-	return &Source{Source: source, dir: dir, config: c, settings: new(atomic.Pointer[kube.Settings])}, nil
+	return &Source{Source: source, dir: dir, config: c}, nil
 }
 
-// Set replaces the settings. It doesn't wait. It has a value receiver, like the embedded method that it overrides.
-func (s Source) Set(settings kube.Settings) {
+// Set replaces the settings. It doesn't wait.
+func (s *Source) Set(settings kube.Settings) {
 	s.settings.Store(&settings)
 	s.Source.Set(settings)
 }

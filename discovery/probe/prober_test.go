@@ -263,9 +263,7 @@ func TestSetTargets(t *testing.T) {
 		p.SetTargets(nil)
 		time.Sleep(time.Second)
 		require.Empty(t, p.Snapshot().Cluster("east"))
-		for range p.Snapshot().All() {
-			require.Fail(t, "a cluster is left")
-		}
+		require.Empty(t, p.Snapshot().States().Verdicts, "a cluster is left")
 	})
 }
 
@@ -418,8 +416,8 @@ func TestUnusableAddresses(t *testing.T) {
 		require.Empty(t, s.Findings())
 		require.Equal(t, []probe.Result{{Target: usable, State: s.State(usable)}}, s.Usable("east"))
 		sent := s.States()
-		require.Equal(t, discovery.GatewayState{Known: true}, sent.State("east", discovery.GatewayAddress{AddrPort: at(2)}))
-		require.Zero(t, sent.State("east", discovery.GatewayAddress{AddrPort: at(3)}), "clients may have its family")
+		require.Equal(t, discovery.GatewayState{Known: true}, gatewayState(sent, "east", discovery.GatewayAddress{AddrPort: at(2)}))
+		require.Zero(t, gatewayState(sent, "east", discovery.GatewayAddress{AddrPort: at(3)}), "clients may have its family")
 
 		// A gateway that works does not excuse a tunnel without a usable address.
 		p.SetTargets([]probe.Target{target("east", at(1)), tunnel})
@@ -442,7 +440,7 @@ func TestLocalErrorLeavesTunnelUsable(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		s := p.Snapshot()
-		require.Zero(t, s.States().State("east", discovery.GatewayAddress{AddrPort: at(2)}))
+		require.Zero(t, gatewayState(s.States(), "east", discovery.GatewayAddress{AddrPort: at(2)}))
 		require.Len(t, s.Usable("east"), 2)
 		require.Empty(t, s.Findings())
 	})

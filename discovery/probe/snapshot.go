@@ -3,7 +3,6 @@ package probe
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"maps"
 	"net/netip"
 	"slices"
@@ -69,17 +68,6 @@ func (s *Snapshot) Cluster(name string) []Result {
 // Usable is Cluster without the targets that this machine has never been able to check. They say nothing about the cluster's health.
 func (s *Snapshot) Usable(name string) []Result {
 	return slices.DeleteFunc(s.Cluster(name), Result.isUnusable)
-}
-
-// All goes through all clusters that have targets, in no order.
-func (s *Snapshot) All() iter.Seq2[string, []Result] {
-	return func(yield func(string, []Result) bool) {
-		for name, g := range s.groups {
-			if len(g.results) > 0 && !yield(name, s.Cluster(name)) {
-				return
-			}
-		}
-	}
 }
 
 // Findings returns the clusters whose gateways cannot be checked, because their host names do not resolve, or because

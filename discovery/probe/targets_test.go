@@ -170,7 +170,7 @@ func statusOf(p *probe.Prober, g *discovery.Gateway, port uint16) probe.Status {
 	}
 	down := 0
 	for _, a := range addrs {
-		s := states.State("east", discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(a, port), Check: g.Check})
+		s := gatewayState(states, "east", discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(a, port), Check: g.Check})
 		if s.Up {
 			return probe.Up
 		}

@@ -39,7 +39,7 @@ func balancers(clusters, addresses int) *discovery.Table {
 func countDown(p *probe.Prober, ports []netip.AddrPort) (down int) {
 	states := p.Snapshot().States()
 	for _, port := range ports {
-		if s := states.State("c0", discovery.GatewayAddress{AddrPort: port}); s.Known && !s.Up {
+		if s := gatewayState(states, "c0", discovery.GatewayAddress{AddrPort: port}); s.Known && !s.Up {
 			down++
 		}
 	}

@@ -127,15 +127,8 @@ func shortHash(text string) string {
 	return hex.EncodeToString(sum[:5])
 }
 
-// Objects returns the Service of a virtual IP and its EndpointSlices, nil if the service has no port. They are in the given
+// render returns the Service of a virtual IP and its EndpointSlices, nil if the service has no port. They are in the given
 // namespace, or in the service's if the plan is a standard one. pods are the slices of the local Service.
-//
-// Objects knows nothing of the local tunnel, so it is only for plans that do not forward there.
-func (p *Plan) Objects(namespace string, pods []*discoveryv1.EndpointSlice) (*corev1.Service, []*discoveryv1.EndpointSlice) {
-	return p.render(namespace, pods, localTunnel{})
-}
-
-// render is Objects for any plan, including one that forwards to the tunnel.
 func (p *Plan) render(
 	namespace string, pods []*discoveryv1.EndpointSlice, tunnel localTunnel,
 ) (*corev1.Service, []*discoveryv1.EndpointSlice) {

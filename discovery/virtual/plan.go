@@ -245,17 +245,13 @@ func exportsWithPort(d *answer.Decision, wanted port) *discovery.Entry {
 	return e
 }
 
-// ToTunnel returns the plan for a virtual IP that forwards to the local tunnel, which makes all routing decisions. The plan
+// planTunnel returns the plan for a virtual IP that forwards to the local tunnel, which makes all routing decisions. The plan
 // lists the local Pods in two cases:
 //
 //   - They would get all traffic anyway. Their ports then bypass the tunnel.
 //   - None is ready. They are then listed beside the tunnel, because terminating Pods may still have to serve.
-func ToTunnel(d *answer.Decision, localCluster string) *Plan {
-	const perRequest = false
-	return planTunnel(d, localCluster, perRequest)
-}
-
-// planTunnel is ToTunnel. With perRequest the tunnel routes each HTTP request, so the local Pods are listed without the HTTP ports.
+//
+// With perRequest the tunnel routes each HTTP request, so the local Pods are listed without the HTTP ports.
 func planTunnel(d *answer.Decision, localCluster string, perRequest bool) *Plan {
 	p := newPlan(d, localCluster)
 	p.viaTunnel, p.tunnelPorts = true, p.ports

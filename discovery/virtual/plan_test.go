@@ -174,7 +174,7 @@ east-ipv4 80-tcp:TCP/30080 192.0.2.1`},
 			p := plan(t, tc.clusters, tc.rules, &discovery.GatewayStates{Hosts: map[string]discovery.GatewayHosts{"east": hosts}})
 			slices.Reverse(hosts["lb.example"])
 			require.True(t, p.Equal(plan(t, tc.clusters, tc.rules, &discovery.GatewayStates{Hosts: map[string]discovery.GatewayHosts{"east": hosts}})))
-			svc, all := p.Objects("isthmus", []*discoveryv1.EndpointSlice{{
+			svc, all := p.Render("isthmus", []*discoveryv1.EndpointSlice{{
 				ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "web-x7k2p"}, AddressType: discoveryv1.AddressTypeIPv4,
 				Ports: []discoveryv1.EndpointPort{{Name: new("http"), Port: new(int32(8080))}, {Name: new(""), Port: new(int32(5353))}},
 				Endpoints: []discoveryv1.Endpoint{
@@ -202,7 +202,7 @@ east-ipv4 80-tcp:TCP/30080 192.0.2.1`},
 
 // TestAppProtocol: without it, Istio's sidecars wait for the client's first bytes.
 func TestAppProtocol(t *testing.T) {
-	svc, _ := plan(t, clusters{"east": exported(1, "192.0.2.1", http, dns)}, locality.Rules{}, &discovery.GatewayStates{}).Objects("isthmus", nil)
+	svc, _ := plan(t, clusters{"east": exported(1, "192.0.2.1", http, dns)}, locality.Rules{}, &discovery.GatewayStates{}).Render("isthmus", nil)
 	require.Nil(t, svc.Spec.Ports[0].AppProtocol, "UDP")
 	require.Equal(t, new("tcp"), svc.Spec.Ports[1].AppProtocol)
 }
@@ -215,7 +215,7 @@ func TestManyClusters(t *testing.T) {
 		all[fmt.Sprint("c", i)] = exported(1, fmt.Sprintf("192.0.2.%d", i+1), http)
 	}
 	leads := func() (to []string) {
-		_, made := plan(t, all, locality.Rules{}, nil).Objects("isthmus", nil)
+		_, made := plan(t, all, locality.Rules{}, nil).Render("isthmus", nil)
 		for _, slice := range made {
 			to = append(to, strings.Split(slice.Name, "-")[4])
 		}
@@ -356,5 +356,5 @@ east-ipv4 80-tcp:TCP/30080 192.0.2.1
 east-ipv6 80-tcp:TCP/30080 2001:db8::1
 north-ipv4 53-udp:UDP/30053 8080-tcp:TCP/30081 192.0.2.9
 north-ipv6 53-udp:UDP/30053 2001:db8::9
-south-ipv6 8080-tcp:TCP/30081 2001:db8::5`, show(plan(t, all, rules, nil).Objects("isthmus", nil)))
+south-ipv6 8080-tcp:TCP/30081 2001:db8::5`, show(plan(t, all, rules, nil).Render("isthmus", nil)))
 }

@@ -96,7 +96,7 @@ flat-ipv4 http:TCP/80 10.1.0.1=web-0 10.1.0.2=web-1`},
 			require.Len(t, in.Status.Clusters, len(tc.clusters))
 			require.Equal(t, in.Spec.Type == "Headless", len(in.Spec.IPs) == 0)
 			require.Equal(t, in.Spec.Type == "Headless", p.Import(nil) != nil, "others have an address first")
-			svc, all := p.Objects("isthmus", nil)
+			svc, all := p.Render("isthmus", nil)
 			withLabel := func(label string) []*discoveryv1.EndpointSlice {
 				return slices.DeleteFunc(slices.Clone(all), func(s *discoveryv1.EndpointSlice) bool { return s.Labels[label] == "" })
 			}

@@ -27,12 +27,12 @@ func gatewayOf(cluster string, up bool) *discovery.GatewayStates {
 
 func TestGatewayAddressForms(t *testing.T) {
 	g := gatewayOf("east", true)
-	require.True(t, g.State("east", gatewayAt("192.0.2.1:443")).Up)
-	require.True(t, g.State("east", gatewayAt("[::ffff:192.0.2.1]:443")).Up, "an IPv4 address in IPv6")
-	require.True(t, g.State("east", discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:443")}).Up, "TCP is the default")
-	require.Zero(t, g.State("east", gatewayAt("192.0.2.1:80")))
-	require.Zero(t, g.State("west", gatewayAt("192.0.2.1:443")))
-	require.Zero(t, (*discovery.GatewayStates)(nil).State("east", gatewayAt("192.0.2.1:443")))
+	require.True(t, gatewayState(g, "east", gatewayAt("192.0.2.1:443")).Up)
+	require.True(t, gatewayState(g, "east", gatewayAt("[::ffff:192.0.2.1]:443")).Up, "an IPv4 address in IPv6")
+	require.True(t, gatewayState(g, "east", discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:443")}).Up, "TCP is the default")
+	require.Zero(t, gatewayState(g, "east", gatewayAt("192.0.2.1:80")))
+	require.Zero(t, gatewayState(g, "west", gatewayAt("192.0.2.1:443")))
+	require.Zero(t, gatewayState((*discovery.GatewayStates)(nil), "east", gatewayAt("192.0.2.1:443")))
 }
 
 // TestGatewaysReachAllAgents: each watcher tells its own.
@@ -51,7 +51,7 @@ func TestGatewaysReachAllAgents(t *testing.T) {
 	}
 	is := func(s *Subscriber, up bool) func(wait.Try) {
 		return func(try wait.Try) {
-			state := s.Gateways().State("south", gatewayAt("192.0.2.1:443"))
+			state := gatewayState(s.Gateways(), "south", gatewayAt("192.0.2.1:443"))
 			require.True(try, state.Known)
 			require.Equal(try, up, state.Up)
 			require.Equal(try, 40*time.Millisecond, state.RTT)
@@ -190,5 +190,5 @@ func TestHostNamesSurviveRestarts(t *testing.T) {
 	addrs, known = s.Gateways().Host("south", "gone.example")
 	require.True(t, known)
 	require.Empty(t, addrs)
-	require.Zero(t, s.Gateways().State("south", gatewayAt("192.0.2.1:443")))
+	require.Zero(t, gatewayState(s.Gateways(), "south", gatewayAt("192.0.2.1:443")))
 }

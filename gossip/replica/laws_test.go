@@ -368,7 +368,7 @@ func (w *world) heal() {
 	for name, table := range tables {
 		for cluster, want := range w.truth {
 			got := map[string]uint32{}
-			table.Walk(func(e *discovery.Entry) bool {
+			table.Scan(func(e *discovery.Entry) bool {
 				if s := e.Candidate(cluster); s != nil {
 					got[s.Name] = s.Ready()
 				}

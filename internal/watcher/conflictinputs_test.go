@@ -34,7 +34,7 @@ func TestConflictInputs(t *testing.T) {
 	before := ""
 	for _, addr := range []string{"10.9.0.1", "10.9.0.2", "10.0.0.1", "10.0.0.1", "10.9.0.1", "10.0.0.2", "10.9.0.1", "10.0.0.3"} {
 		states := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{"east": {"lb.example": addrs(addr)}})
-		taken := discovery.FormatTaken(discovery.Conflicts(table, "west", holders, states))
+		taken := discovery.FormatTaken(discovery.Conflicts(table, "west", holders, states, func(string) bool { return true }))
 		require.Equal(t, taken != before, inputs.update(table, "west", holders, states), addr)
 		before = taken
 	}

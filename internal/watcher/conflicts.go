@@ -39,7 +39,7 @@ func (w *Watcher) findConflicts(ctx context.Context) error {
 
 		needsSearch := inputs.update(w.table, w.config.Cluster, holders, gateways)
 		if needsSearch {
-			w.recordConflicts(discovery.ConflictsTrusting(w.table, w.config.Cluster, holders, gateways, w.trustsGateways))
+			w.recordConflicts(discovery.Conflicts(w.table, w.config.Cluster, holders, gateways, w.trustsGateways))
 		}
 	}, w.table.Changed, w.replica.Changed)
 }

@@ -51,6 +51,6 @@ func TestTenantCannotBlockRemoteGateway(t *testing.T) {
 		w := &Watcher{namespace: "isthmus", config: &config.Config{
 			Source: config.Source{Kubernetes: &config.KubernetesSource{}}, Security: config.Security{IsolateNamespaces: true, TrustedNamespaces: []string{"ingress"}},
 		}}
-		require.Len(t, discovery.ConflictsTrusting(table, "west", nil, nil, w.trustsGateways), conflicts, namespace)
+		require.Len(t, discovery.Conflicts(table, "west", nil, nil, w.trustsGateways), conflicts, namespace)
 	}
 }

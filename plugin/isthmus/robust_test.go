@@ -143,7 +143,7 @@ func namesOf(table *discovery.Table) []string {
 			}
 		}
 	}
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		key := string(e.Key) + ".global."
 		below(key)
 		for _, c := range e.Candidates {

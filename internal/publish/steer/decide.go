@@ -56,7 +56,7 @@ type round struct {
 
 func (r *round) decide() *State {
 	state := &State{
-		Settings: r.settings, Hosts: make(map[string]*Decision, len(r.entries)), IsStale: r.isStale, IsReady: true,
+		Settings: r.settings, Hosts: make(map[string]*Decision, len(r.entries)), IsReady: true,
 		parents: r.parents, clusters: *r.clusters, isIncomplete: !r.isWhole || r.isStale,
 	}
 	if r.before != nil && r.before.Settings == r.settings {

@@ -19,8 +19,6 @@ type State struct {
 	Places   *Places
 	// IsReady reports that the hosts from the start of the process are decided.
 	IsReady bool
-	// IsStale reports that no watcher updates the records.
-	IsStale bool
 
 	parents      map[string]bool
 	clusters     []*discovery.Cluster

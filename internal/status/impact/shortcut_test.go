@@ -85,8 +85,8 @@ func TestShortcutNeverChangesAReport(t *testing.T) {
 	for seed := range uint64(150) {
 		c := recorded.Generate(t, seed)
 		troubled := map[string]int{}
-		for cluster, results := range c.Checks.All() {
-			if slices.ContainsFunc(results, func(r probe.Result) bool { return r.Status == probe.Down }) {
+		for _, cluster := range recorded.Clusters {
+			if slices.ContainsFunc(c.Checks.Cluster(cluster), func(r probe.Result) bool { return r.Status == probe.Down }) {
 				troubled[cluster] = 1
 			}
 		}

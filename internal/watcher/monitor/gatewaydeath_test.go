@@ -191,7 +191,7 @@ func (e *entrance) gateway() discovery.Gateway {
 }
 
 func (e *entrance) state(g *discovery.GatewayStates) string {
-	return said(g.State("east", discovery.GatewayAddress{AddrPort: e.addr, Check: e.check}))
+	return said(gatewayState(g, "east", discovery.GatewayAddress{AddrPort: e.addr, Check: e.check}))
 }
 
 // door is a listener on loopback that can be shut, and be deaf.
@@ -386,7 +386,7 @@ func TestGatewayDiesAndReturns(t *testing.T) {
 	for _, s := range agents {
 		g := s.Gateways()
 		for _, e := range all {
-			rtt := g.State("east", discovery.GatewayAddress{AddrPort: e.addr, Check: e.check}).RTT
+			rtt := gatewayState(g, "east", discovery.GatewayAddress{AddrPort: e.addr, Check: e.check}).RTT
 			require.Positive(t, rtt)
 			require.Less(t, rtt, time.Second)
 		}
@@ -517,7 +517,7 @@ func TestOnlyWatcherRestarts(t *testing.T) {
 	wait.Within(t, generous, func(try wait.Try) { require.False(try, s.Stale()) })
 	held := s.Gateways()
 	wait.Within(t, generous, func(try wait.Try) {
-		require.True(try, west.Gateways().State("east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
+		require.True(try, gatewayState(west.Gateways(), "east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
 	})
 	door.open()
 	until(t, time.Now(), []*replica.Subscriber{s}, down, "up")

@@ -168,7 +168,7 @@ func (b *bench) live() (stop func()) {
 
 // stateOf is what agents do with an address at port 443.
 func stateOf(states *discovery.GatewayStates, addr string) string {
-	return said(states.State("east", discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(addr), 443), Check: discovery.CheckTCP}))
+	return said(gatewayState(states, "east", discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(addr), 443), Check: discovery.CheckTCP}))
 }
 
 func said(s discovery.GatewayState) string {
@@ -233,7 +233,7 @@ func TestFirstRemoteClustersAreCheckedAtOnce(t *testing.T) {
 		north.Cluster.Name = "north"
 		table.Apply("north", north, discovery.Version{Epoch: 1})
 		time.Sleep(gatewayScanInterval / 4)
-		require.Equal(t, "up", said(b.board.Gateways().State("north", second)))
+		require.Equal(t, "up", said(gatewayState(b.board.Gateways(), "north", second)))
 	})
 }
 

@@ -73,19 +73,19 @@ func TestAgentWithLessInformedWatcher(t *testing.T) {
 		s.handleMessage(gateways(preliminary))
 		require.NotNil(t, s.Gateways(), "better than nothing")
 		s.handleMessage(gateways(said))
-		require.True(t, s.Gateways().State("east", down).Known)
+		require.True(t, gatewayState(s.Gateways(), "east", down).Known)
 		parttest.Pass(GatewaysStay / 2)
 		s.handleMessage(gateways(preliminary))
 		parttest.Pass(GatewaysStay / 2)
-		require.True(t, s.Gateways().State("east", down).Known)
+		require.True(t, gatewayState(s.Gateways(), "east", down).Known)
 
 		parttest.Pass(GatewaysStay) // without any watcher
-		require.False(t, s.Gateways().State("east", down).Known)
+		require.False(t, gatewayState(s.Gateways(), "east", down).Known)
 		addrs, known := s.Gateways().Host("east", "lb.example")
 		require.True(t, known, "there is nothing else to answer with")
 		require.Equal(t, hosts["east"]["lb.example"], addrs)
 		s.handleMessage(gateways(said))
-		require.True(t, s.Gateways().State("east", down).Known)
+		require.True(t, gatewayState(s.Gateways(), "east", down).Known)
 	})
 }
 

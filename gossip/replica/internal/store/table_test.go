@@ -116,7 +116,7 @@ func requireTableMatchesParts(t *testing.T, r *store.Store) {
 // shownOf is one cluster's services in a table and how many are ready.
 func shownOf(table *discovery.Table, cluster string) map[string]uint32 {
 	out := map[string]uint32{}
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		if s := e.Candidate(cluster); s != nil {
 			out[s.Name] = s.Ready()
 		}

@@ -42,13 +42,13 @@ func TestWholeAddress(t *testing.T) {
 	}}, nil)
 	g, err := ApplyGateways(nil, EncodeGateways(g), part.LimitsFor(1<<30))
 	require.NoError(t, err)
-	require.Equal(t, discovery.GatewayState{Known: true}, g.State("east", gatewayAt("192.0.2.1:30001")))
-	require.Equal(t, discovery.GatewayState{Known: true, Up: true}, g.State("east", gatewayAt("[::ffff:192.0.2.1]:30002")))
-	require.Equal(t, discovery.GatewayState{Known: true, Up: true}, g.State("east", gatewayAt("192.0.2.1:0")), "UDP only")
+	require.Equal(t, discovery.GatewayState{Known: true}, gatewayState(g, "east", gatewayAt("192.0.2.1:30001")))
+	require.Equal(t, discovery.GatewayState{Known: true, Up: true}, gatewayState(g, "east", gatewayAt("[::ffff:192.0.2.1]:30002")))
+	require.Equal(t, discovery.GatewayState{Known: true, Up: true}, gatewayState(g, "east", gatewayAt("192.0.2.1:0")), "UDP only")
 	unchecked := gatewayAt("192.0.2.1:30003")
 	unchecked.Check = discovery.CheckNone
-	require.Zero(t, g.State("east", unchecked), "nobody is to judge it")
-	require.Zero(t, g.State("east", gatewayAt("192.0.2.2:30001")))
+	require.Zero(t, gatewayState(g, "east", unchecked), "nobody is to judge it")
+	require.Zero(t, gatewayState(g, "east", gatewayAt("192.0.2.2:30001")))
 }
 
 func TestGatewayStatesMalformed(t *testing.T) {
@@ -86,8 +86,8 @@ func TestGatewayStatesMalformed(t *testing.T) {
 				return
 			}
 			require.NoError(t, err)
-			require.True(t, after.State("west", gatewayAt("192.0.2.1:443")).Up, "not named, so as before")
-			require.Zero(t, after.State("east", gatewayAt("192.0.2.1:443")), "what we don't know is unknown")
+			require.True(t, gatewayState(after, "west", gatewayAt("192.0.2.1:443")).Up, "not named, so as before")
+			require.Zero(t, gatewayState(after, "east", gatewayAt("192.0.2.1:443")), "what we don't know is unknown")
 		})
 	}
 }
@@ -159,8 +159,8 @@ func TestGatewayUpdatesRoundTrip(t *testing.T) {
 				for a := range 3 {
 					at := gatewayAt(fmt.Sprintf("192.0.2.%d:443", a))
 					want := states[at]
-					require.Equal(t, want.Known, has[i].State(c, at).Known)
-					require.Equal(t, want.Known && want.Up, has[i].State(c, at).Up)
+					require.Equal(t, want.Known, gatewayState(has[i], c, at).Known)
+					require.Equal(t, want.Known && want.Up, gatewayState(has[i], c, at).Up)
 				}
 			}
 			for c, names := range hosts {

@@ -52,7 +52,7 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 			for range 2 {
 				got, err = ApplyGateways(got, EncodeGateways(tt.next), limits)
 				require.NoError(t, err)
-				require.Equal(t, discovery.GatewayState{Known: tt.wantKept}, got.State("east", deadAddress))
+				require.Equal(t, discovery.GatewayState{Known: tt.wantKept}, gatewayState(got, "east", deadAddress))
 				require.Equal(t, tt.wantKept, got.Verdicts["east"].IsAnyDown())
 				if tt.wantKept {
 					require.True(t, got.Verdicts["east"].Spares("voice", deadAddress.Addr()), "the failure stays that of its listers")
