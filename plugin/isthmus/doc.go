@@ -1,12 +1,12 @@
 // Package isthmus is the CoreDNS plugin that resolves the services of a clusterset (svc.ns.global) to addresses that
 // the client can reach.
 //
-// This package is the intended Go API of Isthmus. Importing it registers the plugin, so one line
+// The Go API of Isthmus is only this package's import path. Importing it registers the directive isthmus, so one line
 // in CoreDNS's plugin.cfg builds it in:
 //
 //	isthmus:github.com/isthmus-dns/isthmus/plugin/isthmus
 //
-// The module's other exported names stay compatible, but are not designed as a library.
+// The exported names of this package, and all other packages of the module, may change at any time.
 //
 // # Terms
 //
