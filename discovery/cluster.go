@@ -17,8 +17,8 @@ type Cluster struct {
 	ServiceCIDRs []netip.Prefix
 	GatewaySets  []GatewaySet
 	Tunnel       []Gateway // where remote tunnels reach this cluster's tunnel; empty if it has none
-	Version      string    // of the binary that published this; "" for the first release
-	Features     []string  // what that binary supports beyond the first release
+	Version      string    // of the binary that published this. Stored data: the earliest builds left it empty
+	Features     []string  // what that binary supports: see features.go
 	Drained      bool      // gets no traffic while another cluster is available
 	// CloseAt is when tunnels close their older connections to a drained cluster, if another one can serve them.
 	// It is in Unix seconds, and 0 means never.

@@ -71,7 +71,7 @@ func (g *GatewayStates) ChecksAll(cluster string) bool {
 		return len(g.Clusters) > 0 && !g.Verdicts[cluster].IsPartial
 	}
 
-	// An older watcher does not say whether it has reached its limits, so only numbers well below them are trusted.
+	// A new cluster has no verdict yet that says whether its checks reach the limits, so only numbers well below them are trusted.
 	isWellBelow := func(count, limit int) bool { return count < limit*3/4 }
 	n := g.Len()
 	return n > 0 && isWellBelow(n, MaxChecked) && isWellBelow(len(g.Clusters[cluster]), MaxCheckedOf)

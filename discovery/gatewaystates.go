@@ -20,7 +20,7 @@ type GatewayStates struct {
 	// Hosts has the resolved host names of gateways, by cluster.
 	Hosts map[string]GatewayHosts
 	// Verdicts has the watcher's conclusions about each cluster as a whole, such as that all its load balancers are
-	// down. A verdict also lists the failed ports that do not fit into Clusters. Older watchers send no verdicts.
+	// down. A verdict also lists the failed ports that do not fit into Clusters.
 	Verdicts map[string]*pathhealth.ClusterVerdict
 
 	// Virtual has the virtual IPs of services. It is nil until the watcher knows them.

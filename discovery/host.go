@@ -40,7 +40,7 @@ type Host struct {
 
 	// Unready names a backend Service that has no ready Pod in this cluster. It is empty if all have one.
 	Unready string
-	// EmptyBackends names all such Services, unless they are too many or the cluster has an older release.
+	// EmptyBackends names all such Services, unless they are too many.
 	// HasReadyBackend reports that the host also has a backend with ready Pods.
 	EmptyBackends   []string
 	HasReadyBackend bool

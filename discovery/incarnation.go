@@ -3,8 +3,8 @@ package discovery
 // Incarnation tells a cluster from an earlier or later one with the same name, such as after a rebuild. UID may be
 // declared in watcher.yaml, and then survives a rebuild. Instance is the UID that the cluster would otherwise have.
 //
-// An empty field is unknown. Older releases publish no instance, so the fields are compared separately: an upgrade,
-// which only adds the instance, must not be taken for a replacement.
+// An empty field is unknown. Stored data: the records of builds without [Instanced] have no instance. So the fields are
+// compared separately: a later record that only adds the instance must not be taken for a replacement.
 type Incarnation struct{ UID, Instance string }
 
 // Incarnation returns the cluster's incarnation, or the zero value for nil.
@@ -12,7 +12,7 @@ func (c *Cluster) Incarnation() Incarnation {
 	if c == nil {
 		return Incarnation{}
 	}
-	// An empty c.Instance means "the same as the UID" if the cluster's release publishes instances, and else "unknown".
+	// An empty c.Instance means "the same as the UID". Stored data: in a record without the feature, it means "unknown".
 	if c.Knows(Instanced) {
 		return Incarnation{UID: c.UID, Instance: c.InstanceID()}
 	}

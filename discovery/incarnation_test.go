@@ -9,12 +9,12 @@ import (
 )
 
 func TestTwinDeclaresUIDOfPredecessor(t *testing.T) {
-	older := &discovery.Cluster{UID: "blue"}
+	stored := &discovery.Cluster{UID: "blue"} // Stored data: a record without features
 	blue := &discovery.Cluster{UID: "blue", Features: discovery.Features()}
 	green := &discovery.Cluster{UID: "blue", Instance: "green", Features: discovery.Features()}
 
 	require.True(t, blue.Incarnation().Contradicts(green.Incarnation()))
 	for _, upgraded := range []*discovery.Cluster{blue, green} {
-		require.False(t, older.Incarnation().Contradicts(upgraded.Incarnation()))
+		require.False(t, stored.Incarnation().Contradicts(upgraded.Incarnation()))
 	}
 }

@@ -154,8 +154,8 @@ func (d *Decision) anySelectedNeverHad(f family) bool {
 	return false
 }
 
-// clientFamilies returns the IP families of a viewer's clients. Older watchers do not send them, and the viewers in
-// remote clusters have none.
+// clientFamilies returns the IP families of a viewer's clients. The viewers in remote clusters have none, so those of
+// their cluster's networks are used.
 func (s *state) clientFamilies(viewer *discovery.Viewer) ipfamily.Clients {
 	if viewer.IPFamilies != ipfamily.Unknown {
 		return viewer.IPFamilies

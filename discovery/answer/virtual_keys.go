@@ -13,8 +13,7 @@ import (
 //	-.NAME.NAMESPACE             a service in all clusters, including the local one, as for a routed Service
 //	HOST.CLUSTER.NAME.NAMESPACE  a member of a headless service
 
-// MaxMemberKey is the longest key that agents of earlier releases accept. They reject all virtual IPs if one key is
-// longer.
+// MaxMemberKey is the longest key of a virtual IP. Agents and tunnels, including those of c04442a2, ignore longer ones.
 const MaxMemberKey = 2*discovery.MaxLabel + 1
 
 // AllClusters takes the place of a cluster in [ClusterKey] for a virtual IP that routes to all clusters, including the local one.

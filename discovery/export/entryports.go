@@ -64,8 +64,7 @@ func (in *serviceState) translatePort(record *discovery.Service, m portMapping) 
 	if obstacle != "" {
 		return obstacle
 	}
-	// Nothing translates for a client that connects directly. Older DNS servers of Isthmus would still offer it the added
-	// port in SRV records.
+	// Nothing translates for a client that connects directly.
 	if in.Opts.SharesNetwork {
 		return "clusters on the same network connect to the endpoints directly"
 	}

@@ -30,7 +30,7 @@ func (s *Source) DrainState(ctx context.Context) (DrainState, error) {
 		return DrainState{}, fmt.Errorf("drain state: %w", err)
 	}
 
-	if data[drainedKey] != "true" { // older versions do not delete closeAtKey when they end a drain
+	if data[drainedKey] != "true" { // Stored data: earlier builds left closeAtKey behind when they ended a drain.
 		return DrainState{}, nil
 	}
 	closeAt, _ := time.Parse(time.RFC3339, data[closeAtKey]) // zero if it is absent or invalid

@@ -21,8 +21,7 @@ import (
 //
 // The Service of a virtual IP has its target ports. For a standard virtual IP (`mcs: true`), that Service is in a tenant's
 // namespace, where it can be edited or forged, so its claims are untrusted. Its target ports are therefore also stored in a
-// reservation: an EndpointSlice without endpoints in the watcher's namespace. Older releases know no reservations. They use the
-// target ports in the Service, and delete the reservations when they lead.
+// reservation: an EndpointSlice without endpoints in the watcher's namespace.
 
 // Reservations is the Service name with which each reservation is labelled, as EndpointSlices are. No such Service exists.
 const Reservations = "isthmus-reserved-ports"

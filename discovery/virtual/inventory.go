@@ -49,7 +49,7 @@ func takeInventory(w *World, previous map[discovery.Key]vip) *inventory {
 	rank := map[discovery.Key]int{}
 	for service, existing := range w.Existing {
 		switch _, wasPlanned := previous[service]; {
-		case !fitsOlderAgents(service): // left out
+		case !fitsKeyLimit(service): // left out
 		case !existing.Standard:
 			rank[service] = rankInWatcherNamespace
 		case wasPlanned:

@@ -115,7 +115,8 @@ func TestTenantCannotTakePortNumber(t *testing.T) {
 	}
 }
 
-// TestUnreservedNumbers: after an upgrade, numbers are only in tenants' namespaces. They stay unless two Services claim the same.
+// TestUnreservedNumbers: numbers stay unless two Services claim the same. Stored data: builds without reservations have recorded
+// them only in tenants' namespaces.
 func TestUnreservedNumbers(t *testing.T) {
 	w := withTunnel(t, true)
 	w.imports("web.shop", "db.shop", "a.aaa")
@@ -125,8 +126,8 @@ func TestUnreservedNumbers(t *testing.T) {
 	require.Empty(t, listener(w.ips, 20002))
 }
 
-// TestFollowerAdoptsNumbersOfOlderLeader: it may have seen the services in another order.
-func TestFollowerAdoptsNumbersOfOlderLeader(t *testing.T) {
+// TestFollowerAdoptsNumbersOfLeader: it may have seen the services in another order.
+func TestFollowerAdoptsNumbersOfLeader(t *testing.T) {
 	w := withTunnel(t, true)
 	w.imports("web.shop", "db.shop")
 	w.ips = w.ips.Next(w.World)

@@ -17,8 +17,8 @@ import (
 //	-.web.shop           the service in all clusters, including the local one (answer.AllClusters)
 //	east.-.web.shop      a share IP: the service, with a preferred cluster (see shares.go)
 
-// fitsOlderAgents reports whether a key may have a virtual IP. Older DNS agents reject all virtual IPs if one key is too long.
-func fitsOlderAgents(key discovery.Key) bool { return len(key) <= answer.MaxMemberKey }
+// fitsKeyLimit reports whether a key may have a virtual IP. Agents would ignore a longer one.
+func fitsKeyLimit(key discovery.Key) bool { return len(key) <= answer.MaxMemberKey }
 
 // entry returns the exports that a key stands for, or nil if its virtual IP should not exist.
 func (w *World) entry(key discovery.Key) *discovery.Entry {
@@ -37,7 +37,7 @@ func (w *World) entry(key discovery.Key) *discovery.Entry {
 
 // isImported reports whether the tunnel listens for a key because a user's Service imports it.
 func (w *World) isImported(key discovery.Key) bool {
-	return w.Imported[key] && fitsOlderAgents(key) && w.canUseTunnel(w.Decider.Behind(key))
+	return w.Imported[key] && fitsKeyLimit(key) && w.canUseTunnel(w.Decider.Behind(key))
 }
 
 // isIdle reports whether a virtual IP is a share IP that DNS no longer returns, or a part whose Pods are gone. e is its entry.
@@ -59,7 +59,7 @@ func (w *World) tunnelledParts(e *discovery.Entry) (keys []discovery.Key) {
 
 	add := func(parts map[discovery.Key]*discovery.Entry) {
 		for key, part := range parts {
-			if fitsOlderAgents(key) && w.needsTunnel(part) {
+			if fitsKeyLimit(key) && w.needsTunnel(part) {
 				keys = append(keys, key)
 			}
 		}

@@ -196,8 +196,8 @@ func (a *portAssignment) isPreviousOutdated(o owner) bool {
 	return claimed != noTarget && claimed != a.previous[o]
 }
 
-// fromUntrustedClaim is rule 3. Such claims cannot be ignored, because the leader may run an older release, which records
-// the target port nowhere else than in the tenant's namespace.
+// fromUntrustedClaim is rule 3. Stored data: builds without reservations have recorded the target port only in the tenant's
+// namespace, so such claims cannot be ignored.
 func (a *portAssignment) fromUntrustedClaim(o owner) uint16 {
 	target := a.claims.untrusted[o]
 	isUndisputed := a.claims.untrustedCount[target] == 1 && !a.claims.isListedElsewhere(o, target)

@@ -76,8 +76,7 @@ func withSelectors(w *World, inv *inventory, planned map[discovery.Key]vip) map[
 		case hasSelector:
 			v.selector = selectTunnel
 		case !exists && canSelectTunnel && freeSelectors > 0:
-			// Only a new Service gets a selector. Older releases recreate a Service that has one, so adding selectors to
-			// existing Services would interrupt their traffic after a rollback.
+			// Only a new Service gets a selector. Stored data: one that an earlier build has created without a selector stays so.
 			v.selector = selectTunnel
 			freeSelectors--
 		default:

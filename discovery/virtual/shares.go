@@ -44,7 +44,7 @@ func (s *selection) unselectedShareIPs(service discovery.Key) (keys []discovery.
 
 	for _, cluster := range shares.Clusters {
 		key := shareip.Key(cluster, service)
-		if !s.isSelected(key) && fitsOlderAgents(key) {
+		if !s.isSelected(key) && fitsKeyLimit(key) {
 			keys = append(keys, key)
 		}
 	}

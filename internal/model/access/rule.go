@@ -52,7 +52,7 @@ var unidentifiedReasons = map[string]string{
 	Unknown:   "no running Pod has its address",
 	Ambiguous: "its address may belong to more than one Pod",
 	Stale:     "its cluster's list of Pods is out of date: check the watchers and the API server there",
-	Disabled:  "its cluster does not identify Pods: upgrade it, and set podIdentity there",
+	Disabled:  "its cluster does not identify Pods: set podIdentity there",
 }
 
 // ParseClient parses a client that is written like a rule, with a real cluster.
@@ -77,7 +77,7 @@ func (c Client) Sanitized() Client {
 		return c
 	case unidentifiedReasons[c.Unidentified] != "":
 		return Client{Cluster: c.Cluster, Unidentified: c.Unidentified}
-	case c == Client{Cluster: c.Cluster}: // an older release
+	case c == Client{Cluster: c.Cluster}: // nothing was described, as in a probe
 		return Client{Cluster: c.Cluster, Unidentified: Disabled}
 	}
 	return Client{Cluster: c.Cluster, Unidentified: Unknown}
@@ -141,7 +141,7 @@ func ClusterOf(rule string) string {
 	return ""
 }
 
-// IsWholeCluster reports whether a rule is a cluster's name, the only form that older releases know.
+// IsWholeCluster reports whether a rule is only a cluster's name.
 func IsWholeCluster(rule string) bool { return ClusterOf(rule) == rule }
 
 // Policy says who may connect to one cluster's export of a service.

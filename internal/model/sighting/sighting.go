@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// The limits of a Report. With them, it fits the 16 KiB that every release accepts of an item.
+// The limits of a Report. With them, it fits the 16 KiB that watchers, including those of c04442a2, accept of an item.
 const (
 	MaxClusters  = 32
 	MaxSightings = 256

@@ -28,8 +28,7 @@ type Member struct {
 }
 
 // Book knows all addresses of the remote watchers, so that a connection does not depend on the one that a watcher advertises. The
-// gossip pool supplies the addresses that members announce. The transport adds the seeds at which a cluster has answered, which are
-// the only further addresses of a watcher of an older version.
+// gossip pool supplies the addresses that members announce. The transport adds the seeds at which a cluster has answered.
 //
 // An address is only a hint: the dialer must authenticate the peer. The zero value is empty, and a nil Book stays so.
 type Book struct {

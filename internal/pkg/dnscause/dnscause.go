@@ -7,7 +7,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// NoWatcher marks each reply of an agent that serves its last known table. Agents of all releases use this text.
+// NoWatcher marks each reply of an agent that serves its last known table. The programs of c04442a2 send and match this text.
 const NoWatcher = "no watcher connected"
 
 // Loopback says why a client on another machine gets no address for a cluster behind the tunnel, and LoopbackRemedy

@@ -8,8 +8,8 @@ import (
 
 // A backend Service that has no Pod in any cluster is idle, as a path that scales to zero is. Moving the visitors would not help.
 
-// findIdle returns the idle backends of a host. It finds none while a cluster does not list its empty ones, so that an upgrade does not
-// make the newer clusters look better.
+// findIdle returns the idle backends of a host. It finds none while a cluster has too many empty ones to list them, so that the
+// other clusters do not look better.
 func findIdle(exports []discovery.HostExport) []string {
 	var idle []string
 	for i, e := range exports {

@@ -213,7 +213,7 @@ func (s *Steerer) decide(in inputs, now time.Time) {
 	}
 }
 
-// readSettings keeps the previous settings if the new ones are invalid, as they may be for a name server of an older release.
+// readSettings keeps the previous settings if the new ones are invalid, as those of a newer watcher may be.
 func (s *Steerer) readSettings(text string) {
 	if text == s.settingsText {
 		return

@@ -37,10 +37,10 @@ func TestFit(t *testing.T) {
 		atLeast, atMost int
 		isJSON          bool
 	}{
-		"older tunnels read what they have room for": {hosts(500, repetitive), 500, 500, true},
-		"more is compressed":                         {hosts(2000, repetitive), 2000, 2000, false},
-		"the JSON is bounded":                        {hosts(5000, repetitive), 2300, 2400, false},
-		"the message is bounded":                     {hosts(9000, random), 3000, 6000, false},
+		"what fits stays JSON":   {hosts(500, repetitive), 500, 500, true},
+		"more is compressed":     {hosts(2000, repetitive), 2000, 2000, false},
+		"the JSON is bounded":    {hosts(5000, repetitive), 2300, 2400, false},
+		"the message is bounded": {hosts(9000, random), 3000, 6000, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			text, n := httprule.Fit(test.hosts)

@@ -37,7 +37,7 @@ func (j *judgement) checkDestinations(b *binding) {
 			}
 		}
 	}
-	const remedyDefine = "define it in a DestinationRule in each cluster that exports the service, and upgrade these"
+	const remedyDefine = "define it in a DestinationRule in each cluster that exports the service"
 	if len(unexported) > 0 {
 		b.use.omit("some destinations", problem(finding.RuleNoDestination,
 			"destinations that are not exported get no requests: "+joinDistinct(unexported), "export them, or correct the route"))

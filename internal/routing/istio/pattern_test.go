@@ -53,7 +53,7 @@ func TestMatchingHasABudget(t *testing.T) {
 	}
 }
 
-// TestPatternsAreCompiledByService: an older watcher may send any expression, and only its own service is affected.
+// TestPatternsAreCompiledByService: an expression that does not compile affects only its own service.
 func TestPatternsAreCompiledByService(t *testing.T) {
 	set, err := httprule.Decode(`[{"Service": "bad.ads", "By": "a", "Rules": [{"Matches": [[{"Field": ":path", "Pattern": "("}]]}]},
 		{"Service": "web.shop", "By": "b", "Rules": [{"Matches": [[{"Field": ":path", "Pattern": "^/orders"}]]}]}]`)

@@ -161,7 +161,7 @@ func (v *View) isProvenAlive(r *Route, s *discovery.Service, cause pathhealth.Ca
 		if r.Reach == locality.ByEndpoint {
 			return true // the check has reached an external server itself
 		}
-		hasVerdict := v.verdictOf(r.Cluster) != noVerdict // an older watcher sends none
+		hasVerdict := v.verdictOf(r.Cluster) != noVerdict
 		return hasVerdict && slices.ContainsFunc(r.Hops, func(h Hop) bool { return h.provesAlive(s) })
 	default:
 		return false
@@ -181,7 +181,7 @@ func (h *Hop) provesAlive(s *discovery.Service) bool {
 	return runsInCluster || isServerItself || g.Check == discovery.CheckHTTP
 }
 
-// noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.
+// noVerdict stands in for the verdict about the local cluster, and for those that the watcher has not sent yet.
 var noVerdict = &pathhealth.ClusterVerdict{}
 
 func (v *View) verdictOf(cluster string) *pathhealth.ClusterVerdict {

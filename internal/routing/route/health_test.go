@@ -415,7 +415,7 @@ func TestTierOfSilentCluster(t *testing.T) {
 		require.True(t, newWorld(export{service: singleWriter, verdict: nothingLeft}, healthyNorth).routeTo("east").Health.KeepsTier)
 	})
 
-	t.Run("an older watcher's checks prove only external servers on a shared network alive", func(t *testing.T) {
+	t.Run("without a verdict, checks prove only external servers on a shared network alive", func(t *testing.T) {
 		w := newWorld(
 			export{service: behindNodePort, checks: checkPasses},
 			export{cluster: discovery.Cluster{Name: "north", Network: "flat"}, service: externalServer, checks: checkPasses},

@@ -25,7 +25,7 @@ func TestKeepsClients(t *testing.T) {
 		{"a held export keeps its clients", export{service: behindLoadBalancer, verdict: holds(web)}, true},
 		{"so it does behind a tunnel", export{cluster: withTunnel, service: behindTunnel, verdict: holds(web)}, true},
 		{"another service's hold does not apply", export{service: behindLoadBalancer, verdict: holds("db.shop")}, false},
-		{"an older watcher holds nothing", export{service: behindLoadBalancer}, false},
+		{"without a verdict, nothing is held", export{service: behindLoadBalancer}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// A key is CLUSTER.-.NAME.NAMESPACE. Older watchers and tunnels read the dash as answer.AllClusters and ignore what precedes it, so the
-// address survives a rollback.
+// A key is CLUSTER.-.NAME.NAMESPACE. No cluster is named "-", so it differs from the key of a member. The programs of c04442a2 use
+// the same form, and the name of the virtual IP's Service derives from it.
 const separator = ".-."
 
 // Key returns the key of a cluster's share IP among the virtual IPs.
