@@ -90,6 +90,6 @@ func BenchmarkOf(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		require.Len(b, Of(table, ""), 100)
+		require.Len(b, GatewayTargets(table, ""), 100)
 	}
 }

@@ -245,7 +245,7 @@ func TestNamesWithoutCheck(t *testing.T) {
 		east := cluster(
 			"east", discovery.Gateway{Hostname: "lb.example", Check: discovery.CheckNone}, discovery.Gateway{Hostname: "new.example", Port: 443},
 		)
-		p.SetTargets(probe.Of(table(map[*discovery.Cluster][]*discovery.Service{east: nil}), "west"))
+		p.SetTable(table(map[*discovery.Cluster][]*discovery.Service{east: nil}), "west", nil)
 		time.Sleep(2 * time.Second)
 		addrs, _ := hosts(p, "lb.example")
 		require.Equal(t, []string{"198.18.0.1"}, addrs)

@@ -11,26 +11,6 @@ import (
 // This file derives a cluster's targets from its records, and gives each its origin. The targets are samples, cluster-wide
 // gateways, and the gateways of single services. The package comment defines these terms.
 
-// Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
-//
-//   - their gateway sets, which serve all services without a gateway of their own,
-//   - their tunnels, if these serve ready endpoints,
-//   - the gateways of services with ready endpoints.
-//
-// Host names of local or unchecked gateways get CheckNone. The order decides what a limit drops: sets come before the
-// gateways of services, and one port of every address before a second port of any. [Prober.SetTable] checks these and more.
-func Of(table *discovery.Table, localCluster string) (all []Target) {
-	view := route.Of(table, localCluster)
-	for _, cluster := range *table.Records() {
-		for _, t := range collectTargets(table, view, clusterInputs{record: cluster}, nil).targets {
-			if t.origin.Role == pathhealth.Gateway { // not a sample
-				all = append(all, *t.Target)
-			}
-		}
-	}
-	return all
-}
-
 // targetCollector collects the targets of one cluster.
 type targetCollector struct {
 	in   clusterInputs
@@ -43,7 +23,15 @@ type targetCollector struct {
 	endpoints        []endpoint // the endpoints of such services, from which the samples are drawn
 }
 
-// collectTargets lists the targets of one cluster, the most important first. singleWriters are among its services.
+// collectTargets lists the targets of one cluster, the most important first. singleWriters are among its services. The
+// targets are its samples, and:
+//
+//   - its gateway sets, which serve all services without a gateway of their own,
+//   - its tunnel, if that serves ready endpoints,
+//   - the gateways of services with ready endpoints.
+//
+// Host names of local or unchecked gateways get CheckNone. The order decides what a limit drops: sets come before the
+// gateways of services, and one port of every address before a second port of any.
 func collectTargets(table *discovery.Table, view *route.View, in clusterInputs, singleWriters []discovery.Key) targetList {
 	cluster := in.record
 	c := &targetCollector{

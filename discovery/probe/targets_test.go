@@ -101,7 +101,7 @@ func TestOf(t *testing.T) {
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
-			got := probe.Of(table(map[*discovery.Cluster][]*discovery.Service{tc.cluster: tc.services}), "west")
+			got := probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{tc.cluster: tc.services}), "west")
 			require.ElementsMatch(t, tc.want, lines(got))
 			if len(tc.want) > 0 {
 				require.Equal(t, tc.want[0], lines(got)[0], "what comes first")
@@ -125,7 +125,7 @@ func TestOfBounds(t *testing.T) {
 		services = append(services, s)
 	}
 	set := static(15443, "192.0.2.1", "192.0.2.2")
-	first := probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil", set): services}), "west")
+	first := probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil", set): services}), "west")
 	require.Len(t, first, size+2)
 	require.ElementsMatch(t, []string{"evil 192.0.2.1:15443 1", "evil 192.0.2.2:15443 1"}, lines(first[:2]))
 	seen := map[netip.Addr]bool{}
@@ -134,14 +134,14 @@ func TestOfBounds(t *testing.T) {
 		seen[target.Addr] = true
 	}
 	rand.New(rand.NewPCG(1, 1)).Shuffle(size, func(i, j int) { services[i], services[j] = services[j], services[i] })
-	again := probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil", set): services}), "west")
+	again := probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil", set): services}), "west")
 	require.Equal(t, first, again)
 
 	services = services[:0]
 	for port := range uint16(1000) {
 		services = append(services, service(fmt.Sprint("s", port), tcp(80, port+1), static(0, "198.51.100.1")))
 	}
-	got := probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")
+	got := probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")
 	require.Len(t, got, 8, "one address is no port scan")
 
 	// The first port of each service comes before the second one of any.
@@ -151,10 +151,10 @@ func TestOfBounds(t *testing.T) {
 		services = append(services, service(fmt.Sprint("s", i), append(tcp(80, 30100+i), tcp(81, 30000+i)...), static(0, "198.51.100.1")))
 		want = append(want, fmt.Sprintf("evil 198.51.100.1:%d 1", 30100+i))
 	}
-	require.Equal(t, want, lines(probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")))
+	require.Equal(t, want, lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")))
 
 	second := map[uint16]bool{}
-	for _, target := range probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("east"): services[:2]}), "west") {
+	for _, target := range probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("east"): services[:2]}), "west") {
 		second[target.Port] = target.Second
 	}
 	require.Equal(t, map[uint16]bool{30100: false, 30101: false, 30000: true, 30001: true}, second)
@@ -222,7 +222,7 @@ func TestNodeDies(t *testing.T) {
 		}
 		n := newNetwork()
 		p := start(t, n, probe.Config{})
-		p.SetTargets(probe.Of(table(map[*discovery.Cluster][]*discovery.Service{cluster("east"): services}), "west"))
+		p.SetTargets(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("east"): services}), "west"))
 		states := func() (all [3]int) {
 			for _, s := range services {
 				all[statusOf(p, &node, node.CheckPort(s))]++
@@ -264,11 +264,11 @@ func TestTunnelsAreChecked(t *testing.T) {
 	web, db := service("web", tcp(80, 0)), service("db", tcp(5432, 0))
 	web.Tunnel, db.Tunnel = true, true
 	all := table(map[*discovery.Cluster][]*discovery.Service{east: {web, db}})
-	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.Of(all, "west")))
-	require.Empty(t, probe.Of(all, "east"))
+	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.GatewayTargets(all, "west")))
+	require.Empty(t, probe.GatewayTargets(all, "east"))
 	db.Ports = []discovery.Port{{Protocol: discovery.UDP, Port: 53}}
-	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.Of(table(map[*discovery.Cluster][]*discovery.Service{east: {db}}), "west")))
+	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{east: {db}}), "west")))
 	db.Counts = nil
 	plain := service("plain", tcp(80, 0))
-	require.Empty(t, probe.Of(table(map[*discovery.Cluster][]*discovery.Service{east: {db, plain}}), "west"))
+	require.Empty(t, probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{east: {db, plain}}), "west"))
 }

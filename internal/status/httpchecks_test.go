@@ -41,7 +41,7 @@ func stateWithHTTPChecks(t *testing.T, dial probe.DialFunc) *fakeState {
 	synctest.Test(t, func(t *testing.T) {
 		prober, err := probe.New(probe.Config{Dial: dial})
 		require.NoError(t, err)
-		prober.SetTargets(probe.Of(state.table, "west"))
+		prober.SetTable(state.table, "west", nil)
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -334,7 +334,7 @@ func TestGatewayWithoutPort(t *testing.T) {
 				return conn, nil
 			}, Resolve: func(context.Context, string) ([]netip.Addr, error) { return nil, nil }})
 			require.NoError(t, err)
-			prober.SetTargets(probe.Of(state.table, "west"))
+			prober.SetTable(state.table, "west", nil)
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
 			go func() { done <- prober.Run(ctx) }()
@@ -385,7 +385,7 @@ func TestChecks(t *testing.T) {
 			return conn, nil
 		}})
 		require.NoError(t, err)
-		prober.SetTargets(probe.Of(state.table, "west"))
+		prober.SetTable(state.table, "west", nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- prober.Run(ctx) }()

@@ -57,13 +57,15 @@ func checkedTunnel(t *testing.T, results map[string]error) *fakeState {
 			conn, _ := net.Pipe()
 			return conn, results[at.Addr().String()]
 		}
-		prober, err := probe.New(probe.Config{Dial: dial})
-		require.NoError(t, err)
-		targets := probe.Of(state.table, "west")
-		for i := range targets {
-			targets[i].Check = discovery.CheckTCP // a pipe has no TLS server
+		handshake := func(_ context.Context, tunnel probe.Target) (time.Duration, error) {
+			if results[tunnel.Addr.String()] != nil {
+				return 0, probe.ErrDirect // dial fails
+			}
+			return time.Millisecond, nil // a pipe has no TLS server
 		}
-		prober.SetTargets(targets)
+		prober, err := probe.New(probe.Config{Dial: dial, Relayed: handshake})
+		require.NoError(t, err)
+		prober.SetTable(state.table, "west", nil)
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -72,12 +74,6 @@ func checkedTunnel(t *testing.T, results map[string]error) *fakeState {
 	})
 
 	state.gateways = state.checks.States()
-	for at, s := range state.gateways.Clusters["east"] {
-		if at.Port() == gateway.Port { // routing looks for the tunnel's own check
-			at.Check = discovery.CheckTLS
-			state.gateways.Clusters["east"][at] = s
-		}
-	}
 	state.gateways.Virtual = map[discovery.Key][]netip.Addr{web.Key(): {netip.MustParseAddr("10.96.0.9")}}
 	state.gateways.Ports = map[discovery.Key][]discovery.VirtualPort{web.Key(): {{Protocol: discovery.TCP, Port: 80, At: 20000}}}
 	return state

@@ -201,7 +201,7 @@ func check(t *testing.T, table *discovery.Table, local *discovery.Cluster, seed 
 			},
 		})
 		require.NoError(t, err)
-		p.SetTargets(probe.Of(table, local.Name))
+		p.SetTable(table, local.Name, nil)
 		go func() { _ = p.Run(t.Context()) }() // it ends with the bubble
 		time.Sleep(time.Minute)
 		s = p.Snapshot()

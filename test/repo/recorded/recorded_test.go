@@ -20,7 +20,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -28,14 +27,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
-
-func TestProbeTargets(t *testing.T) {
-	Compare(t, "probes", func(_ *testing.T, c *Clusterset, w io.Writer) {
-		for _, target := range probe.Of(c.Table, Clusters[0]) {
-			fmt.Fprintln(w, target)
-		}
-	})
-}
 
 func TestExplain(t *testing.T) {
 	Compare(t, "explain", func(t *testing.T, c *Clusterset, w io.Writer) {
