@@ -51,7 +51,7 @@ func TestExplainEjectedShares(t *testing.T) {
 func TestDeniedClientsAreNoFailures(t *testing.T) {
 	for want, row := range map[string]report.Traffic{
 		"0 .* 9":  {Calls: 9, Failed: 9, Denied: 9},
-		"2 .* 7":  {Calls: 9, Failed: 9, Denied: 7},               // from an older tunnel
+		"2 .* 7":  {Calls: 9, Failed: 9, Denied: 7},               // of remote clients, which Unserved does not count
 		"4 .* 50": {Calls: 9, Failed: 9, Denied: 50, Unserved: 4}, // most were denied while another cluster could be tried
 	} {
 		var out strings.Builder

@@ -138,7 +138,7 @@ func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*disco
 		}
 	}
 	if len(names) > 0 {
-		f.note(finding.NoRemoteTunnel, f.Cluster, "upgrade them, and "+f.installation().AddTunnel(),
+		f.note(finding.NoRemoteTunnel, f.Cluster, f.installation().AddTunnel(),
 			"clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, finding.JoinFirst(names))
 	}
 }

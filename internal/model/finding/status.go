@@ -103,15 +103,8 @@ const (
 	ServiceUnconfirmed   Code = "ServiceUnconfirmed"   // its clusters send no heartbeat, no check gets a reply, and none can take over
 )
 
-// Clusters that need an upgrade.
-const (
-	OlderVersion           Code = "OlderVersion"
-	RelayUnsupported       Code = "RelayUnsupported"
-	PodIdentityUnsupported Code = "PodIdentityUnsupported"
-	RevocationNotEnforced  Code = "RevocationNotEnforced"
-	PriorityNotFollowed    Code = "PriorityNotFollowed"
-	MaxRequestsNotFollowed Code = "MaxRequestsNotFollowed"
-)
+// OlderVersion is the code of a cluster that lacks a feature of c04442a2.
+const OlderVersion Code = "OlderVersion"
 
 // Standbys.
 const (

@@ -96,9 +96,6 @@ func (c *Client) Explain(ctx context.Context, q answer.Question) (*answer.Explan
 	if err := c.get(ctx, "/api/v1/explain", query, e); err != nil {
 		return nil, err
 	}
-	if q.As != "" && len(e.Access) == 0 {
-		return nil, errors.New("this watcher is too old for --as: upgrade it")
-	}
 	return e, nil
 }
 
