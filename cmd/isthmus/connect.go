@@ -39,7 +39,7 @@ func defaultPKI() string {
 	if config, err := os.UserConfigDir(); err == nil {
 		return filepath.Join(config, "isthmus")
 	}
-	const earlier = "isthmus-pki" // of earlier releases without $HOME
+	const earlier = "isthmus-pki" // Stored data: without $HOME, 335541a has put the CA here.
 	if _, err := os.Stat(earlier); err == nil {
 		return earlier
 	}

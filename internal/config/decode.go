@@ -28,7 +28,8 @@ const (
 	maxSize     = 1 << 30 // far above what a cluster can send
 )
 
-// renamed maps former field names, which stay valid, to current ones. The chart's schema also has them.
+// renamed maps former field names to current ones. Stored data: chart values and watcher.yaml files from aef98fb5 may have them, so
+// the chart's schema and _checks.tpl accept them too.
 var renamed = map[string]string{
 	"import.rules[].octets": "bytes",
 }

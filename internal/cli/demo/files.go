@@ -51,7 +51,7 @@ func prepare(dir string, clusters []*cluster) error {
 	return writeOnce(filepath.Join(dir, "Corefile"), corefile.String())
 }
 
-// present returns the clusters that a directory has, or all for a new one. Older releases had no private cluster.
+// present returns the clusters that a directory has, or all for a new one. Stored data: a directory of 335541a has no private cluster.
 func present(dir string, all []*cluster) []*cluster {
 	if _, err := os.Stat(filepath.Join(dir, "pki")); err != nil {
 		return all

@@ -147,7 +147,7 @@ func (i *Invitation) validate() error {
 	}
 	for _, role := range trust.Roles() {
 		id := trust.ID{Clusterset: i.Clusterset, Cluster: i.Cluster, Role: role}
-		if role == trust.Tunnel && len(secrets) == 2 { // earlier releases issue no tunnel certificate
+		if role == trust.Tunnel && len(secrets) == 2 { // Stored data: an invitation of 335541a has no tunnel certificate.
 			continue
 		}
 		if !slices.ContainsFunc(secrets, func(s *unstructured.Unstructured) bool { return hasCertificate(s, id) }) {

@@ -61,7 +61,7 @@ func TestPodIdentity(t *testing.T) {
 			}
 			require.Equal(t, tt.granted, slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == "isthmus-pod-identity" }))
 			require.Equal(t, tt.reported, strings.Contains(out.String(), "permission to list and watch Pods"), out.String())
-			require.NotContains(t, data["values.yaml"], podIdentity, "earlier releases refuse or drop it")
+			require.NotContains(t, data["values.yaml"], podIdentity, "permissions are stored in chosen.yaml")
 		})
 	}
 }

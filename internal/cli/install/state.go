@@ -19,7 +19,7 @@ const stateConfigMap = "isthmus-values"
 type stored struct {
 	values     map[string]any    // of the chart
 	chosen     map[string]any    // the values that connect detected instead of the user setting them; it may change them
-	cliVersion string            // the version of isthmus that connected the cluster; "" for release 335541a
+	cliVersion string            // the version of isthmus that connected the cluster. Stored data: 335541a has left it ""
 	address    string            // of the cluster's watchers, for other clusters
 	peers      map[string]member // remote clusters by name
 	noTunnel   bool              // it was connected with --no-tunnel, which clusters that join it inherit
@@ -40,7 +40,7 @@ func (s *stored) read(data map[string]string) error {
 	addresses, callers := map[string]string{}, map[string][]string{}
 	var problems []error
 	for name, to := range map[string]any{"values.yaml": &s.values, "chosen.yaml": &s.chosen, "peers.yaml": &addresses, "callers.yaml": &callers} {
-		if text := data[name]; text != "" { // commit 335541a has not all of them
+		if text := data[name]; text != "" { // Stored data: 335541a wrote only values.yaml and peers.yaml.
 			problems = append(problems, yaml.Unmarshal([]byte(text), to))
 		}
 	}
@@ -68,8 +68,8 @@ func (s *stored) read(data map[string]string) error {
 	return errors.Join(problems...)
 }
 
-// legacyChoices infers what release 335541a chose without recording it: node ports if no load balancer appeared within 30 s. Users who
-// request node ports usually set a port number.
+// legacyChoices infers the choices of a ConfigMap without chosen.yaml. Stored data: 335541a chose node ports if no load balancer
+// appeared within 30 s, and did not record that. Users who request node ports usually set a port number.
 func legacyChoices(all map[string]any) map[string]any {
 	chosen := map[string]any{}
 	if values.ServiceType.Get(all) != nodePort || values.NodePort.IsSet(all) {
@@ -82,9 +82,9 @@ func legacyChoices(all map[string]any) map[string]any {
 	return chosen
 }
 
-// configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone: earlier
-// releases read values.yaml, and commit 335541a refuses values that it does not know. So are permissions, even if the user has set them:
-// aef98fb5 drops such values, and the next upgrade would grant a permission that the user has withheld.
+// configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone. So are
+// permissions, even if the user has set them. c04442a2 has the same layout, and needs it after a rollback: it takes security settings in
+// values.yaml for the user's own, and stops adjusting requireTunnel.
 func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	addresses, callers := map[string]string{}, map[string][]string{}
 	for name, peer := range s.peers {

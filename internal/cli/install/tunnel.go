@@ -131,8 +131,8 @@ func (c *cluster) hasTunnelCertificate() bool {
 	return c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
 }
 
-// chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate, which
-// invitations of earlier releases lack.
+// chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate.
+// Stored data: an invitation of 335541a has none.
 func (c *cluster) chooseTunnel() error {
 	relayed := c.private || c.isRelay()
 	if enabled, given := values.TunnelEnabled.Lookup(c.values); given {

@@ -33,7 +33,7 @@ func (f Dir) Secrets(cluster, namespace string) ([]byte, error) {
 	var out bytes.Buffer
 	for _, role := range trust.Roles() {
 		cert, err := f.readIssued(f.Cert(cluster, role), cluster, 0)
-		if role == trust.Tunnel && errors.Is(err, fs.ErrNotExist) { // issued before there was a tunnel
+		if role == trust.Tunnel && errors.Is(err, fs.ErrNotExist) { // Stored data: 335541a has issued none.
 			fmt.Fprintf(&out, "# No Secret isthmus-tunnel-tls: %v\n", err)
 			continue
 		}

@@ -76,7 +76,8 @@ func (l *Ledger) UseInvitation(cluster string, leaf *x509.Certificate) error {
 	return nil
 }
 
-// Excuse lets the invitations of clusters be recorded late. They joined under a version that kept no ledger.
+// Excuse lets the invitations of clusters be recorded late. Stored data: the state of 335541a lists the clusters that have joined, but
+// has no ledger.
 func (l *Ledger) Excuse(clusters []string) {
 	l.update(func(s *state) { s.excused = slices.Clone(clusters) })
 }

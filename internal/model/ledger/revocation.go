@@ -83,8 +83,8 @@ func issuedAt(cluster string, leaf *x509.Certificate) time.Time {
 	return leaf.NotBefore
 }
 
-// isUnmarkedBackdated recognizes the certificates of releases without BackdatedUnit, so that a cluster that they have readmitted
-// stays valid. cert-manager may use the same CA and name, but only these last whole days plus Backdate.
+// isUnmarkedBackdated recognizes a backdated certificate without BackdatedUnit. Stored data: 335541a has issued those, and a cluster that
+// was readmitted with one must stay valid. cert-manager may use the same CA and name, but only these last whole days plus Backdate.
 func isUnmarkedBackdated(cluster string, leaf *x509.Certificate) bool {
 	const day = 24 * time.Hour
 	lifetime := leaf.NotAfter.Sub(leaf.NotBefore) - Backdate

@@ -64,7 +64,7 @@ func (f *File) Block(zones []string, stub string) (string, error) {
 	return text + body, nil
 }
 
-// With returns the text with our block instead of an older one. All other text stays as it is.
+// With returns the text with our block instead of the previous one. All other text stays as it is.
 func (f *File) With(block string) (string, error) {
 	wanted, err := Parse(block)
 	if err != nil {
@@ -166,7 +166,8 @@ func (f *File) ownBlocks(zones []string) (all []int) {
 	return all
 }
 
-// isStub reports whether the block has the options of our stubs, also of older ones.
+// isStub reports whether the block has the options of our stubs. Stored data: the block of 335541a also has bufsize, and show_first
+// after the level of consolidate.
 func (b *Block) isStub() bool {
 	for plugin := range b.tokens {
 		if !slices.Contains([]string{"bind", "bufsize", "errors", "forward"}, plugin) {

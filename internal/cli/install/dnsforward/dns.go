@@ -194,7 +194,7 @@ func (e *Editor) Remove(ctx context.Context) error {
 				return err
 			}
 		}
-		const old = "isthmus.dev/forwards-to" // set by release 335541a
+		const old = "isthmus.dev/forwards-to" // Stored data: 335541a has set it to restart CoreDNS.
 		if _, found := s.template.Annotations[old]; found {
 			if err := e.restart(ctx, s, old, "null"); err != nil {
 				return err
