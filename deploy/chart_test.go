@@ -192,7 +192,7 @@ func TestChartTolerations(t *testing.T) {
 func TestChartTurnsNodeProbesOff(t *testing.T) {
 	byDefault, err := helm(t, cluster...)
 	require.NoError(t, err)
-	require.NotContains(t, byDefault, "probeNodes", "an older watcher would refuse it")
+	require.NotContains(t, byDefault, "probeNodes", "the watcher has its own default")
 	off, err := helm(t, append(slices.Clip(cluster), "source.probeNodes=false")...)
 	require.NoError(t, err)
 	require.Contains(t, off, "probeNodes: false")

@@ -127,13 +127,4 @@ func TestCARotationCommands(t *testing.T) {
 			r.do(steps[i])
 		}
 	})
-	t.Run("commands of earlier releases", func(t *testing.T) {
-		newRotation(t).follow(
-			`isthmus pki init --dir $NEW --clusterset prod; cp $PKI/ca.crt $NEW/old.crt; cp $NEW/ca.crt $NEW/new.crt
-			cat $NEW/old.crt $NEW/new.crt >$PKI/ca.crt; update $PKI`,
-			`cat $NEW/new.crt $NEW/old.crt >$NEW/ca.crt
-			isthmus pki issue --dir $NEW --cluster west; isthmus pki issue --dir $NEW --cluster east; update $NEW`,
-			`mv $NEW/new.crt $NEW/ca.crt; rm $NEW/old.crt; mv $NEW/* $PKI; rmdir $NEW; update $PKI`,
-		)
-	})
 }

@@ -67,7 +67,9 @@ func TestSentForRelease(t *testing.T) {
 	})
 
 	t.Run("has_verdicts in the gateway states", func(t *testing.T) {
-		isFinal := func(m *wire.StreamMessage) bool { return m.GetGatewayStates() != nil && !m.GetGatewayStates().GetPreliminary() }
+		isFinal := func(m *wire.StreamMessage) bool {
+			return m.GetGatewayStates() != nil && !m.GetGatewayStates().GetPreliminary()
+		}
 		require.True(t, firstStreamed(t, west.gossip, isFinal).GetGatewayStates().GetHasVerdicts())
 	})
 

@@ -80,7 +80,7 @@ func TestSecretsOmitCAKey(t *testing.T) {
 	}
 }
 
-// TestSecretsWithoutTunnel: directories of earlier releases have no certificate for it.
+// TestSecretsWithoutTunnel: Stored data: a directory of 335541a has no certificate for it.
 func TestSecretsWithoutTunnel(t *testing.T) {
 	f := newDir(t)
 	require.NoError(t, os.Remove(f.Cert("west", trust.Tunnel)))

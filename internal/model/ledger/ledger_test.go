@@ -116,8 +116,8 @@ func TestIssuedBeforeByIssuer(t *testing.T) {
 		"cert-manager, a second ago, for an hour": {c.root(), time.Second, time.Hour, true},
 		"cert-manager, afterwards":                {c.root(), 0, 30 * day, false},
 		"Vault, with our lifetime":                {vault, time.Minute, year + time.Hour, true},
-		"earlier release, before":                 {c.root(), time.Hour + time.Second, year + time.Hour, true},
-		"earlier release, afterwards":             {c.root(), time.Hour, year + time.Hour, false},
+		"not marked, before":                      {c.root(), time.Hour + time.Second, year + time.Hour, true},
+		"not marked, afterwards":                  {c.root(), time.Hour, year + time.Hour, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			leaf := &x509.Certificate{

@@ -79,7 +79,7 @@ func (p *Process) Start() {
 // Lives returns how often the process was started.
 func (p *Process) Lives() int { return int(p.lives.Load()) }
 
-// UseBinary sets what the next start runs, such as an older release.
+// UseBinary sets what the next start runs, such as the previous release.
 func (p *Process) UseBinary(path string) { p.path = path }
 
 // LogFile returns the path of the process's output.
