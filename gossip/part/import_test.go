@@ -55,8 +55,8 @@ func TestWhichClustersAreAccepted(t *testing.T) {
 	}
 }
 
-// TestOldAgentsAcceptNoMore: agents that do not know a field of a rule accept nothing by it.
-func TestOldAgentsAcceptNoMore(t *testing.T) {
+// TestUnknownFieldsAcceptNoMore: agents that do not know a field of a rule accept nothing by it.
+func TestUnknownFieldsAcceptNoMore(t *testing.T) {
 	record, err := EncodeService(service("user", 1))
 	require.NoError(t, err)
 	east := Empty.With([]Item{{Key: "s/production/user", Value: record}}, nil)

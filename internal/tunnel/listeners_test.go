@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// TestNoListenerWithoutAddress: a machine's port must not open to the network. Stored data: the snapshot of an earlier build may
-// name that port before its address.
+// TestNoListenerWithoutAddress: a machine's port must not open to the network. A watcher may send that port before its
+// address.
 func TestNoListenerWithoutAddress(t *testing.T) {
 	loopback, clusterIP := []netip.Addr{netip.MustParseAddr("127.64.0.9")}, []netip.Addr{netip.MustParseAddr("10.96.0.9")}
 	for name, tt := range map[string]struct {

@@ -175,7 +175,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster, addrFlag string)
 	defer cancel()
 	names := []string{"apollo-configservice.apollo.global.", "payment-service.production.global.", "orders.production.global."}
 	conf, err := config.Load(configFile(".", clusters[0]))
-	if err == nil && conf.Tunnel.Listen == "" {
+	if err == nil && conf.Tunnel.Listen == "" { // Stored data: the directories of 335541a have no tunnel.
 		fmt.Fprintf(o.Out, "%s was created by a release without the tunnel, so encrypted connections fail. Remove it to start over.\n", o.Dir)
 	} else {
 		names = append(names, "ledger.production.global.")

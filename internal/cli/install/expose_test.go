@@ -56,7 +56,7 @@ func TestTunnelIsKept(t *testing.T) {
 		west, _ = fakeCluster(t, "west")
 		require.NoError(t, west.restore(map[string]string{"values.yaml": "{expose: tunnel, tunnel: {enabled: true}}", "chosen.yaml": "{expose: tunnel, tunnel: {enabled: true}}"}))
 		west.installed, west.hasTunnelCert = true, true
-		north, _ = fakeCluster(t, "north") // an invitation of an earlier version has no certificate for a tunnel
+		north, _ = fakeCluster(t, "north") // Stored data: an invitation of 335541a has no certificate for a tunnel.
 		out = &bytes.Buffer{}
 		f = &fleet{Options: Options{Out: out, Image: "example.com/isthmus:v1", Values: values}, clusters: []*cluster{west, north}, start: time.Now()}
 		require.NoError(t, f.chooseValues(true))

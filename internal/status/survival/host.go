@@ -218,7 +218,7 @@ func remedyForBalancer(d *steer.Decision, b *steer.Backend) string {
 		return "give it a TCP port that can be checked"
 	case !d.IsWatchedFromOutside(b):
 		return "the name server in " + b.Cluster + " would miss it: " +
-			"connect and upgrade the clusters that publish it, and admit their checks"
+			"connect the clusters that publish it, and admit their checks"
 	}
 	return ""
 }

@@ -80,16 +80,15 @@ func TestWithoutPublish(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
 	in := newInternet(t)
+	in.publish(manyHosts()...)
 	in.west.publishes, in.east.publishes = false, false
 	in.west.startWatcher()
 	in.east.startWatcher()
 	in.west.reaches(in.east)
 	in.east.reaches(in.west)
-	before := in.west.listeners()
-
-	in.publish(manyHosts()...)
 	time.Sleep(30 * time.Second)
-	require.Equal(t, before, in.west.listeners())
+
+	require.Equal(t, []string{"tcp:53", "tcp:7946", "tcp:7947", "tcp:8081", "udp:53"}, in.west.listeners())
 	require.Zero(t, in.west.requests.Load(), "health checks of the ingress")
 }
 
