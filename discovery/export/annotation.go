@@ -40,7 +40,7 @@ const (
 	// AnnotationPriority: up to discovery.MaxPriority. All clients go to the clusters with the lowest number that can serve. The default
 	// is 0.
 	AnnotationPriority = "isthmus.dev/priority"
-	// AnnotationFailoverDelay: how long clients wait for this cluster after its last ready Pod has gone, such as "1m".
+	// AnnotationFailoverDelay: how long clients wait for this cluster after it has failed, such as "1m".
 	AnnotationFailoverDelay = "isthmus.dev/failover-delay"
 	// AnnotationCloseAfter: how long connections stay open to a cluster that routing no longer selects, such as "5s".
 	AnnotationCloseAfter = "isthmus.dev/close-after"
@@ -75,8 +75,8 @@ var annotations = []struct {
 	{AnnotationImport, nil},
 	{routedsvc.Annotation, nil},
 	{AnnotationBalance, readBalance},
-	{AnnotationPriority, readPriority},
-	{AnnotationFailoverDelay, readFailoverDelay},
+	{AnnotationPriority, nil},
+	{AnnotationFailoverDelay, nil},
 	{AnnotationCloseAfter, readCloseAfter},
 	{AnnotationMaxRequests, nil},
 	{AnnotationPublish, nil},

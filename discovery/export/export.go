@@ -211,6 +211,8 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 			a.read(text, record, r)
 		}
 	}
+	in.readPriority(record, r)
+	in.readFailoverDelay(record, r)
 	in.applyClientSettings(record, r)
 	record.Aliases = in.allowedAliases(record.Aliases, r)
 	record.Imported = in.importedFields(r)

@@ -1,6 +1,7 @@
 package export
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -13,7 +14,7 @@ import (
 // This file reads the annotations that say when the clients of a Service change to another cluster:
 //
 //   - AnnotationPriority: which clusters the clients prefer.
-//   - AnnotationFailoverDelay: how long clients wait for this cluster after its last ready Pod has gone.
+//   - AnnotationFailoverDelay: how long clients wait for this cluster after it has failed.
 //   - AnnotationCloseAfter: how long connections stay open to a cluster that routing no longer selects.
 //   - AnnotationMaxRequests: how many requests may wait for each ready Pod.
 //
@@ -28,32 +29,77 @@ func setFailover(record *discovery.Service, change func(*discovery.Failover)) {
 	}
 }
 
-// readPriority parses AnnotationPriority. An invalid value makes the cluster the last choice, because its owner meant
-// something other than the default, which is the first choice.
-func readPriority(text string, record *discovery.Service, r *report) {
-	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
-	if err != nil || n > discovery.MaxPriority {
-		r.problem("annotation %s: %.80q is not a number from 0 to %d, so this cluster comes last",
-			subject(AnnotationPriority), text, discovery.MaxPriority)
-		n = discovery.MaxPriority
+// cautiousDelay stands in for a failover delay that cannot be read. Kubernetes waits as long for an unreachable node.
+const cautiousDelay = 5 * time.Minute
+
+// readPriority parses AnnotationPriority. A slip must move no clients, so the published priority stays. Without one, the cluster
+// comes last, because its owner meant something other than the default, which is the first choice.
+func (in *serviceState) readPriority(record *discovery.Service, r *report) {
+	priority := uint32(discovery.MaxPriority)
+	if published := lookup(in.Published, record.Key()); published != nil {
+		priority = published.FailoverSettings().Priority
 	}
-	setFailover(record, func(f *discovery.Failover) { f.Priority = uint32(n) })
+
+	text, isSet := in.Service.Annotations[AnnotationPriority]
+	if !isSet && !in.misplaced[AnnotationPriority] {
+		return
+	}
+	if isSet { // otherwise the key is reported already
+		priority = parsePriority(text, priority, r)
+	}
+	setFailover(record, func(f *discovery.Failover) { f.Priority = priority })
 }
 
-// readFailoverDelay parses AnnotationFailoverDelay.
-func readFailoverDelay(text string, record *discovery.Service, r *report) {
-	delay := parseSeconds(AnnotationFailoverDelay, text, r)
-	if delay > 0 && record.Kind != discovery.KindClusterIP {
-		r.problem("annotation %s has no effect, because only a ClusterIP stays while there is no endpoint: "+
-			"annotate a Service that has one", subject(AnnotationFailoverDelay))
+// parsePriority returns fallback for an invalid value.
+func parsePriority(text string, fallback uint32, r *report) uint32 {
+	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
+	if err == nil && n <= discovery.MaxPriority {
+		return uint32(n)
+	}
+
+	effect := fmt.Sprint("the priority stays at ", fallback)
+	if fallback == discovery.MaxPriority {
+		effect = "this cluster comes last"
+	}
+	r.problem("annotation %s: %.80q is not a number from 0 to %d, so %s", subject(AnnotationPriority), text, discovery.MaxPriority, effect)
+	return fallback
+}
+
+// readFailoverDelay parses AnnotationFailoverDelay. After a slip, the published delay stays, or else cautiousDelay applies.
+func (in *serviceState) readFailoverDelay(record *discovery.Service, r *report) {
+	const name = subject(AnnotationFailoverDelay)
+	text, isSet := in.Service.Annotations[AnnotationFailoverDelay]
+	if !isSet && !in.misplaced[AnnotationFailoverDelay] {
 		return
+	}
+
+	delay, isValid := parseSeconds(text)
+	if !isValid {
+		delay = cautiousDelay
+		if published := lookup(in.Published, record.Key()); published != nil {
+			delay = cmp.Or(published.FailoverSettings().Delay, delay)
+		}
+	}
+
+	switch {
+	case delay > 0 && record.Kind != discovery.KindClusterIP:
+		r.problem("annotation %s has no effect, because only a ClusterIP stays while there is no endpoint: "+
+			"annotate a Service that has one", name)
+		return
+	case !isValid && isSet: // otherwise the key is reported already
+		r.problem("annotation %s: %.80q is not a duration in whole seconds up to 24h, so clients wait for %s: write it like 30s or 2m",
+			name, text, delay)
 	}
 	setFailover(record, func(f *discovery.Failover) { f.Delay = delay })
 }
 
 // readCloseAfter parses AnnotationCloseAfter.
 func readCloseAfter(text string, record *discovery.Service, r *report) {
-	after := parseSeconds(AnnotationCloseAfter, text, r)
+	after, isValid := parseSeconds(text)
+	if !isValid {
+		r.problem("annotation %s: %.80q is not a duration in whole seconds up to 24h: write it like 30s or 2m",
+			subject(AnnotationCloseAfter), text)
+	}
 	setFailover(record, func(f *discovery.Failover) { f.CloseAfter = after })
 }
 
@@ -100,12 +146,11 @@ func parseMaxRequests(text string, lastValid uint32, r *report) uint32 {
 }
 
 // parseSeconds parses a duration in whole seconds. It returns 0 for an invalid one.
-func parseSeconds(name subject, text string, r *report) time.Duration {
+func parseSeconds(text string) (_ time.Duration, isValid bool) {
 	d, err := time.ParseDuration(strings.TrimSpace(text))
 	isInRange := d >= 0 && d <= discovery.MaxFailoverTime
 	if err != nil || !isInRange || d%time.Second != 0 {
-		r.problem("annotation %s: %.80q is not a duration in whole seconds up to 24h: write it like 30s or 2m", name, text)
-		return 0
+		return 0, false
 	}
-	return d
+	return d, true
 }

@@ -145,15 +145,15 @@ func (b *hostBuilder) parseName(text string) (hostName, error) {
 
 // readSettings reads the annotations that apply to all hosts of the object.
 func (b *hostBuilder) readSettings() {
-	// Priority and weight have the same parsers as for an exported Service, which write into a Service's record.
-	parsed := &discovery.Service{Weight: 1}
 	if text, isSet := b.annotations[AnnotationPriority]; isSet {
-		readPriority(text, parsed, &b.report)
+		b.priority = parsePriority(text, discovery.MaxPriority, &b.report)
 	}
+
+	// The weight has the same parser as for an exported Service, which writes into a Service's record.
+	parsed := &discovery.Service{Weight: 1}
 	if text, isSet := b.annotations[AnnotationWeight]; isSet {
 		readWeight(text, parsed, &b.report)
 	}
-	b.priority = parsed.FailoverSettings().Priority
 	b.weight = parsed.Weight
 
 	if text, isSet := checkAnnotation(b.annotations); isSet {

@@ -26,9 +26,14 @@ func (in *serviceState) reportMisplacedKeys(r *report) map[string]bool {
 
 	// Labels have many other uses, so only their prefix may differ from an annotation's, or be missing.
 	for _, key := range slices.Sorted(maps.Keys(in.Service.Labels)) {
-		if name, _ := cutOurPrefix(strings.ToLower(key)); slices.Contains(annotationNames(""), name) {
-			intended[annotationPrefix+name] = true
-			r.problem("%.80s is a label here and has no effect: write it as an annotation", subject(key))
+		name, isOurs := cutOurPrefix(strings.ToLower(key))
+		if !slices.Contains(annotationNames(""), name) {
+			continue
+		}
+
+		r.problem("%.80s is a label here and has no effect: write it as an annotation", subject(key))
+		if meant := annotationPrefix + name; isOurs || meant != AnnotationPriority { // "priority: high" is common, and must move nobody
+			intended[meant] = true
 		}
 	}
 
