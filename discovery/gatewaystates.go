@@ -30,6 +30,8 @@ type GatewayStates struct {
 
 	// Preliminary reports that the watcher has not checked everything yet.
 	Preliminary bool
+	// Joining reports that the first remote clusters are still arriving, in no particular order.
+	Joining bool
 }
 
 const (
@@ -95,7 +97,7 @@ func (g *GatewayStates) Equal(o *GatewayStates) bool {
 	if g == nil || o == nil {
 		return g == o
 	}
-	return g.Preliminary == o.Preliminary &&
+	return g.Preliminary == o.Preliminary && g.Joining == o.Joining &&
 		g.SameAddresses(o) &&
 		maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.ClusterVerdict).Equal) &&
 		maps.EqualFunc(g.Clusters, o.Clusters, immutable.Equal[map[GatewayAddress]GatewayState])

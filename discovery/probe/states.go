@@ -63,6 +63,7 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	s.verdict = new(judgement.ClusterVerdict)
 	s.verdict.IsPartial = g.exceedsCheckQuota()
 	s.verdict.IsFirstRound = g.isInFirstRound(s)
+	s.verdict.Suspects = findSuspects(gateways)
 	s.setStates(gateways, g.checkQuota)
 	s.reuseUnchanged(g.published)
 
@@ -70,6 +71,17 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	s.coverage.Witnessed = judgement.Witnessed // the owners for which the checks would show the loss of each path
 	s.coverage.StoppedNamespaces = g.stoppedNamespaces(&judgement)
 	return s
+}
+
+// findSuspects returns the ports that have no state yet, although a check has been tried.
+func findSuspects(gateways []*targetProbe) map[pathhealth.Port]bool {
+	suspects := map[pathhealth.Port]bool{}
+	for _, probe := range gateways {
+		if probe.state.Status == Unknown && probe.state != uncheckedState {
+			suspects[route.PortOf(probe.target.port())] = true
+		}
+	}
+	return suspects
 }
 
 // judge has package pathhealth decide which of the group's paths and addresses work.

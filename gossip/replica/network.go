@@ -42,6 +42,9 @@ func (r *Replica) PeersChanged() { r.exchange.PeersChanged() }
 // targets identifies the checks. The replica does not interpret these IDs, which arrive in the others' Config.Passed.
 func (r *Replica) TellPassed(targets []uint64) { r.exchange.TellPassed(targets) }
 
+// TellLeft is TellPassed for the failed exports that clients have left after their failover delay. The IDs arrive in Config.Left.
+func (r *Replica) TellLeft(exports []uint64) { r.exchange.TellLeft(exports) }
+
 // peerDialer returns how other watchers are dialed.
 func (c *Config) peerDialer() rpc.Dialer {
 	if c.Dial != nil {

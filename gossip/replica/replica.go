@@ -59,6 +59,8 @@ type Config struct {
 
 	// Passed receives the health checks that the other local watchers report with TellPassed. It must not block, and may be nil.
 	Passed func(targets []uint64)
+	// Left is the same for TellLeft.
+	Left func(exports []uint64)
 	// Dial connects to a peer and does the TLS handshake. Nil: TCP, and the identity's TLS.
 	Dial Dialer
 	// Addresses has the further addresses of peers, which are tried unless Dial is set. It may be nil.
@@ -164,6 +166,7 @@ func New(c Config) (*Replica, error) {
 		Registerer:    c.Registerer,
 		Refused:       r.recordPeerRefusal,
 		Passed:        c.Passed,
+		Left:          c.Left,
 		Member:        c.Member,
 		Relay:         c.Relay,
 		Via:           c.Via,

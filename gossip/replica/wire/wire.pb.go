@@ -2222,6 +2222,7 @@ type Message struct {
 	//	*Message_Reach
 	//	*Message_RelayCheck
 	//	*Message_Successor
+	//	*Message_Left
 	Body isMessage_Body `protobuf_oneof:"body"`
 	// Where an announcement goes from here. Absent, or not understood: to the other watchers of the
 	// receiver's cluster, and to a random member.
@@ -2339,6 +2340,15 @@ func (x *Message) GetSuccessor() *Successor {
 	return nil
 }
 
+func (x *Message) GetLeft() *Left {
+	if x != nil {
+		if x, ok := x.Body.(*Message_Left); ok {
+			return x.Left
+		}
+	}
+	return nil
+}
+
 func (x *Message) GetRoute() *Route {
 	if x != nil {
 		return x.Route
@@ -2382,6 +2392,10 @@ type Message_Successor struct {
 	Successor *Successor `protobuf:"bytes,9,opt,name=successor,proto3,oneof"`
 }
 
+type Message_Left struct {
+	Left *Left `protobuf:"bytes,10,opt,name=left,proto3,oneof"`
+}
+
 func (*Message_Announcement) isMessage_Body() {}
 
 func (*Message_Digests) isMessage_Body() {}
@@ -2397,6 +2411,8 @@ func (*Message_Reach) isMessage_Body() {}
 func (*Message_RelayCheck) isMessage_Body() {}
 
 func (*Message_Successor) isMessage_Body() {}
+
+func (*Message_Left) isMessage_Body() {}
 
 // Reach asks a member to connect to the sender's advertised address, or is the reply.
 type Reach struct {
@@ -2596,6 +2612,51 @@ func (x *Passed) GetTargets() []uint64 {
 	return nil
 }
 
+// Left tells the other watchers of the sender's cluster which failed exports its clients have left after their failover delay.
+type Left struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Exports       []uint64               `protobuf:"fixed64,1,rep,packed,name=exports,proto3" json:"exports,omitempty"` // see package hold
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Left) Reset() {
+	*x = Left{}
+	mi := &file_wire_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Left) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Left) ProtoMessage() {}
+
+func (x *Left) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Left.ProtoReflect.Descriptor instead.
+func (*Left) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Left) GetExports() []uint64 {
+	if x != nil {
+		return x.Exports
+	}
+	return nil
+}
+
 // Route is the publisher's plan for one message: each watcher gets it once.
 type Route struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2607,7 +2668,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2680,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2693,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Route) GetClusters() []string {
@@ -2662,7 +2723,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2735,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2748,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -2723,7 +2784,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2796,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2809,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -2777,7 +2838,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2850,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2863,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Digest) GetCluster() string {
@@ -2842,7 +2903,7 @@ type ListedRequest struct {
 
 func (x *ListedRequest) Reset() {
 	*x = ListedRequest{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +2915,7 @@ func (x *ListedRequest) String() string {
 func (*ListedRequest) ProtoMessage() {}
 
 func (x *ListedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +2928,7 @@ func (x *ListedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedRequest.ProtoReflect.Descriptor instead.
 func (*ListedRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListedRequest) GetAddrs() [][]byte {
@@ -2886,7 +2947,7 @@ type ListedResponse struct {
 
 func (x *ListedResponse) Reset() {
 	*x = ListedResponse{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +2959,7 @@ func (x *ListedResponse) String() string {
 func (*ListedResponse) ProtoMessage() {}
 
 func (x *ListedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +2972,7 @@ func (x *ListedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedResponse.ProtoReflect.Descriptor instead.
 func (*ListedResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListedResponse) GetListed() bool {
@@ -2929,7 +2990,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2941,7 +3002,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2954,7 +3015,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 type PodUpdate struct {
@@ -2969,7 +3030,7 @@ type PodUpdate struct {
 
 func (x *PodUpdate) Reset() {
 	*x = PodUpdate{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2981,7 +3042,7 @@ func (x *PodUpdate) String() string {
 func (*PodUpdate) ProtoMessage() {}
 
 func (x *PodUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2994,7 +3055,7 @@ func (x *PodUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodUpdate.ProtoReflect.Descriptor instead.
 func (*PodUpdate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PodUpdate) GetPods() []*Pod {
@@ -3035,7 +3096,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3047,7 +3108,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3060,7 +3121,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Pod) GetNamespace() string {
@@ -3137,7 +3198,7 @@ type SessionMessage struct {
 
 func (x *SessionMessage) Reset() {
 	*x = SessionMessage{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3210,7 @@ func (x *SessionMessage) String() string {
 func (*SessionMessage) ProtoMessage() {}
 
 func (x *SessionMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3223,7 @@ func (x *SessionMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
 func (*SessionMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SessionMessage) GetBody() isSessionMessage_Body {
@@ -3285,7 +3346,7 @@ type Liveness struct {
 
 func (x *Liveness) Reset() {
 	*x = Liveness{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3297,7 +3358,7 @@ func (x *Liveness) String() string {
 func (*Liveness) ProtoMessage() {}
 
 func (x *Liveness) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3310,7 +3371,7 @@ func (x *Liveness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
 func (*Liveness) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Liveness) GetAlive() []string {
@@ -3337,7 +3398,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3349,7 +3410,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3362,7 +3423,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -3387,7 +3448,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3460,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3473,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 type PullRequest struct {
@@ -3427,7 +3488,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3500,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3513,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -3485,7 +3546,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3558,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3571,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -3550,7 +3611,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3623,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3636,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -3596,7 +3657,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3669,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3682,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{46}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -3665,7 +3726,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +3738,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3751,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{47}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -3852,7 +3913,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3864,7 +3925,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3877,7 +3938,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{48}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -3899,14 +3960,16 @@ type GatewayStates struct {
 	Preliminary bool `protobuf:"varint,3,opt,name=preliminary,proto3" json:"preliminary,omitempty"`
 	// The watcher sends a verdict for each cluster that it knows. An agent then keeps the failures that an earlier watcher has
 	// found, until this one has checked them. Without it, an agent drops all verdicts, also one of c04442a2.
-	HasVerdicts   bool `protobuf:"varint,4,opt,name=has_verdicts,json=hasVerdicts,proto3" json:"has_verdicts,omitempty"`
+	HasVerdicts bool `protobuf:"varint,4,opt,name=has_verdicts,json=hasVerdicts,proto3" json:"has_verdicts,omitempty"`
+	// The first remote clusters are arriving. An export is usable before its first check, unless that has failed.
+	Joining       bool `protobuf:"varint,5,opt,name=joining,proto3" json:"joining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +3981,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +3994,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{49}
+	return file_wire_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -3962,6 +4025,13 @@ func (x *GatewayStates) GetHasVerdicts() bool {
 	return false
 }
 
+func (x *GatewayStates) GetJoining() bool {
+	if x != nil {
+		return x.Joining
+	}
+	return false
+}
+
 // VirtualIPs are Services of the agents' own cluster that lead to other clusters. Before the
 // first message nothing is known: an agent keeps those that it has.
 type VirtualIPs struct {
@@ -3974,7 +4044,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3986,7 +4056,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3999,7 +4069,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{50}
+	return file_wire_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -4028,7 +4098,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4040,7 +4110,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4053,7 +4123,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{51}
+	return file_wire_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -4088,7 +4158,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4100,7 +4170,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4113,7 +4183,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{52}
+	return file_wire_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -4151,7 +4221,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4163,7 +4233,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4176,7 +4246,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{53}
+	return file_wire_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Members) GetWhole() bool {
@@ -4211,7 +4281,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4223,7 +4293,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4236,7 +4306,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{54}
+	return file_wire_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -4272,7 +4342,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4284,7 +4354,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4297,7 +4367,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{55}
+	return file_wire_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -4340,13 +4410,16 @@ type ClusterVerdict struct {
 	FirstRound    bool                   `protobuf:"varint,7,opt,name=first_round,json=firstRound,proto3" json:"first_round,omitempty"` // the watcher has not checked all addresses yet
 	DownOnlyFor   []*ListedAddresses     `protobuf:"bytes,8,rep,name=down_only_for,json=downOnlyFor,proto3" json:"down_only_for,omitempty"`
 	Held          []string               `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"` // NAME.NAMESPACE of single writers whose failed export keeps its clients
+	Waits         []*Wait                `protobuf:"bytes,10,rep,name=waits,proto3" json:"waits,omitempty"`
+	EndsWaits     bool                   `protobuf:"varint,11,opt,name=ends_waits,json=endsWaits,proto3" json:"ends_waits,omitempty"` // always set, except by c04442a2
+	Suspects      []*GatewayState        `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`                     // ports that have failed their first checks, but too few to be down
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterVerdict) Reset() {
 	*x = ClusterVerdict{}
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4358,7 +4431,7 @@ func (x *ClusterVerdict) String() string {
 func (*ClusterVerdict) ProtoMessage() {}
 
 func (x *ClusterVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4371,7 +4444,7 @@ func (x *ClusterVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterVerdict.ProtoReflect.Descriptor instead.
 func (*ClusterVerdict) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{56}
+	return file_wire_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ClusterVerdict) GetPaths() []*PathVerdict {
@@ -4437,6 +4510,96 @@ func (x *ClusterVerdict) GetHeld() []string {
 	return nil
 }
 
+func (x *ClusterVerdict) GetWaits() []*Wait {
+	if x != nil {
+		return x.Waits
+	}
+	return nil
+}
+
+func (x *ClusterVerdict) GetEndsWaits() bool {
+	if x != nil {
+		return x.EndsWaits
+	}
+	return false
+}
+
+func (x *ClusterVerdict) GetSuspects() []*GatewayState {
+	if x != nil {
+		return x.Suspects
+	}
+	return nil
+}
+
+// Wait is a pathhealth.Wait: how far the failover delay of a failed export has run.
+type Wait struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"` // NAME.NAMESPACE
+	State         uint32                 `protobuf:"varint,2,opt,name=state,proto3" json:"state,omitempty"`    // pathhealth.WaitState
+	Until         int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`    // Unix seconds
+	SinceStart    bool                   `protobuf:"varint,4,opt,name=since_start,json=sinceStart,proto3" json:"since_start,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Wait) Reset() {
+	*x = Wait{}
+	mi := &file_wire_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Wait) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Wait) ProtoMessage() {}
+
+func (x *Wait) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Wait.ProtoReflect.Descriptor instead.
+func (*Wait) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *Wait) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Wait) GetState() uint32 {
+	if x != nil {
+		return x.State
+	}
+	return 0
+}
+
+func (x *Wait) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
+func (x *Wait) GetSinceStart() bool {
+	if x != nil {
+		return x.SinceStart
+	}
+	return false
+}
+
 // ListedAddresses are down only for the namespaces that have listed them in an annotation.
 type ListedAddresses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4448,7 +4611,7 @@ type ListedAddresses struct {
 
 func (x *ListedAddresses) Reset() {
 	*x = ListedAddresses{}
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4460,7 +4623,7 @@ func (x *ListedAddresses) String() string {
 func (*ListedAddresses) ProtoMessage() {}
 
 func (x *ListedAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4473,7 +4636,7 @@ func (x *ListedAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedAddresses.ProtoReflect.Descriptor instead.
 func (*ListedAddresses) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{57}
+	return file_wire_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListedAddresses) GetNamespaces() string {
@@ -4502,7 +4665,7 @@ type PathVerdict struct {
 
 func (x *PathVerdict) Reset() {
 	*x = PathVerdict{}
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4677,7 @@ func (x *PathVerdict) String() string {
 func (*PathVerdict) ProtoMessage() {}
 
 func (x *PathVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4690,7 @@ func (x *PathVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathVerdict.ProtoReflect.Descriptor instead.
 func (*PathVerdict) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{58}
+	return file_wire_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PathVerdict) GetKind() uint32 {
@@ -4570,7 +4733,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4745,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4758,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{59}
+	return file_wire_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -4627,7 +4790,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4802,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4815,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{60}
+	return file_wire_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -4718,7 +4881,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4893,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4906,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{61}
+	return file_wire_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -4878,7 +5041,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +5053,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +5066,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{62}
+	return file_wire_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Access) GetRecords() []string {
@@ -4945,7 +5108,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +5120,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +5133,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{63}
+	return file_wire_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Import) GetAllow() []string {
@@ -5024,7 +5187,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5036,7 +5199,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5049,7 +5212,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{64}
+	return file_wire_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -5072,7 +5235,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5084,7 +5247,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5097,7 +5260,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{65}
+	return file_wire_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -5146,7 +5309,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5158,7 +5321,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5171,7 +5334,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{66}
+	return file_wire_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -5191,7 +5354,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[67]
+	mi := &file_wire_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5366,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[67]
+	mi := &file_wire_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5379,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{67}
+	return file_wire_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Forget) GetCluster() string {
@@ -5242,7 +5405,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[68]
+	mi := &file_wire_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5254,7 +5417,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[68]
+	mi := &file_wire_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5267,7 +5430,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{68}
+	return file_wire_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -5518,7 +5681,7 @@ const file_wire_proto_rawDesc = "" +
 	"\aremoved\x18\x02 \x03(\tR\aremoved\"A\n" +
 	"\tSuccessor\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\x82\x04\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xaf\x04\n" +
 	"\aMessage\x12C\n" +
 	"\fannouncement\x18\x01 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x124\n" +
 	"\adigests\x18\x02 \x01(\v2\x18.isthmus.wire.v1.DigestsH\x00R\adigests\x121\n" +
@@ -5528,7 +5691,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x05reach\x18\a \x01(\v2\x16.isthmus.wire.v1.ReachH\x00R\x05reach\x12>\n" +
 	"\vrelay_check\x18\b \x01(\v2\x1b.isthmus.wire.v1.RelayCheckH\x00R\n" +
 	"relayCheck\x12:\n" +
-	"\tsuccessor\x18\t \x01(\v2\x1a.isthmus.wire.v1.SuccessorH\x00R\tsuccessor\x12,\n" +
+	"\tsuccessor\x18\t \x01(\v2\x1a.isthmus.wire.v1.SuccessorH\x00R\tsuccessor\x12+\n" +
+	"\x04left\x18\n" +
+	" \x01(\v2\x15.isthmus.wire.v1.LeftH\x00R\x04left\x12,\n" +
 	"\x05route\x18\x03 \x01(\v2\x16.isthmus.wire.v1.RouteR\x05routeB\x06\n" +
 	"\x04body\"7\n" +
 	"\x05Reach\x12\x14\n" +
@@ -5541,7 +5706,9 @@ const file_wire_proto_rawDesc = "" +
 	"\aRecords\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\"\"\n" +
 	"\x06Passed\x12\x18\n" +
-	"\atargets\x18\x01 \x03(\x06R\atargets\"?\n" +
+	"\atargets\x18\x01 \x03(\x06R\atargets\" \n" +
+	"\x04Left\x12\x18\n" +
+	"\aexports\x18\x01 \x03(\x06R\aexports\"?\n" +
 	"\x05Route\x12\x1a\n" +
 	"\bclusters\x18\x01 \x03(\tR\bclusters\x12\x1a\n" +
 	"\bsiblings\x18\x02 \x01(\bR\bsiblings\"V\n" +
@@ -5622,12 +5789,13 @@ const file_wire_proto_rawDesc = "" +
 	"\x05batch\x18\t \x01(\v2\x16.isthmus.wire.v1.BatchH\x00R\x05batchB\x06\n" +
 	"\x04body\"-\n" +
 	"\x05Batch\x12$\n" +
-	"\rannouncements\x18\x01 \x03(\fR\rannouncements\"\xa8\x01\n" +
+	"\rannouncements\x18\x01 \x03(\fR\rannouncements\"\xc2\x01\n" +
 	"\rGatewayStates\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12<\n" +
 	"\bclusters\x18\x02 \x03(\v2 .isthmus.wire.v1.ClusterGatewaysR\bclusters\x12 \n" +
 	"\vpreliminary\x18\x03 \x01(\bR\vpreliminary\x12!\n" +
-	"\fhas_verdicts\x18\x04 \x01(\bR\vhasVerdicts\"Z\n" +
+	"\fhas_verdicts\x18\x04 \x01(\bR\vhasVerdicts\x12\x18\n" +
+	"\ajoining\x18\x05 \x01(\bR\ajoining\"Z\n" +
 	"\n" +
 	"VirtualIPs\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x126\n" +
@@ -5652,7 +5820,7 @@ const file_wire_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x125\n" +
 	"\x06states\x18\x02 \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\x06states\x122\n" +
 	"\x05hosts\x18\x03 \x03(\v2\x1c.isthmus.wire.v1.GatewayHostR\x05hosts\x129\n" +
-	"\averdict\x18\x04 \x01(\v2\x1f.isthmus.wire.v1.ClusterVerdictR\averdict\"\xe4\x02\n" +
+	"\averdict\x18\x04 \x01(\v2\x1f.isthmus.wire.v1.ClusterVerdictR\averdict\"\xeb\x03\n" +
 	"\x0eClusterVerdict\x122\n" +
 	"\x05paths\x18\x01 \x03(\v2\x1c.isthmus.wire.v1.PathVerdictR\x05paths\x12\x1c\n" +
 	"\tendpoints\x18\x02 \x01(\rR\tendpoints\x12\x16\n" +
@@ -5663,7 +5831,18 @@ const file_wire_proto_rawDesc = "" +
 	"\vfirst_round\x18\a \x01(\bR\n" +
 	"firstRound\x12D\n" +
 	"\rdown_only_for\x18\b \x03(\v2 .isthmus.wire.v1.ListedAddressesR\vdownOnlyFor\x12\x12\n" +
-	"\x04held\x18\t \x03(\tR\x04held\"O\n" +
+	"\x04held\x18\t \x03(\tR\x04held\x12+\n" +
+	"\x05waits\x18\n" +
+	" \x03(\v2\x15.isthmus.wire.v1.WaitR\x05waits\x12\x1d\n" +
+	"\n" +
+	"ends_waits\x18\v \x01(\bR\tendsWaits\x129\n" +
+	"\bsuspects\x18\f \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\bsuspects\"m\n" +
+	"\x04Wait\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\rR\x05state\x12\x14\n" +
+	"\x05until\x18\x03 \x01(\x03R\x05until\x12\x1f\n" +
+	"\vsince_start\x18\x04 \x01(\bR\n" +
+	"sinceStart\"O\n" +
 	"\x0fListedAddresses\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x01 \x01(\tR\n" +
@@ -5771,7 +5950,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -5803,49 +5982,51 @@ var file_wire_proto_goTypes = []any{
 	(*RelayCheck)(nil),       // 27: isthmus.wire.v1.RelayCheck
 	(*Records)(nil),          // 28: isthmus.wire.v1.Records
 	(*Passed)(nil),           // 29: isthmus.wire.v1.Passed
-	(*Route)(nil),            // 30: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 31: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 32: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 33: isthmus.wire.v1.Digest
-	(*ListedRequest)(nil),    // 34: isthmus.wire.v1.ListedRequest
-	(*ListedResponse)(nil),   // 35: isthmus.wire.v1.ListedResponse
-	(*WatchPodsRequest)(nil), // 36: isthmus.wire.v1.WatchPodsRequest
-	(*PodUpdate)(nil),        // 37: isthmus.wire.v1.PodUpdate
-	(*Pod)(nil),              // 38: isthmus.wire.v1.Pod
-	(*SessionMessage)(nil),   // 39: isthmus.wire.v1.SessionMessage
-	(*Liveness)(nil),         // 40: isthmus.wire.v1.Liveness
-	(*AnnounceRequest)(nil),  // 41: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 42: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 43: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 44: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 45: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 46: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 47: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 48: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 49: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 50: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 51: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 52: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 53: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 54: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 55: isthmus.wire.v1.ClusterGateways
-	(*ClusterVerdict)(nil),   // 56: isthmus.wire.v1.ClusterVerdict
-	(*ListedAddresses)(nil),  // 57: isthmus.wire.v1.ListedAddresses
-	(*PathVerdict)(nil),      // 58: isthmus.wire.v1.PathVerdict
-	(*GatewayHost)(nil),      // 59: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 60: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 61: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 62: isthmus.wire.v1.Access
-	(*Import)(nil),           // 63: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 64: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 65: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 66: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 67: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 68: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 69: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 70: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 71: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 72: isthmus.wire.v1.Import.NetworksEntry
+	(*Left)(nil),             // 30: isthmus.wire.v1.Left
+	(*Route)(nil),            // 31: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 32: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 33: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 34: isthmus.wire.v1.Digest
+	(*ListedRequest)(nil),    // 35: isthmus.wire.v1.ListedRequest
+	(*ListedResponse)(nil),   // 36: isthmus.wire.v1.ListedResponse
+	(*WatchPodsRequest)(nil), // 37: isthmus.wire.v1.WatchPodsRequest
+	(*PodUpdate)(nil),        // 38: isthmus.wire.v1.PodUpdate
+	(*Pod)(nil),              // 39: isthmus.wire.v1.Pod
+	(*SessionMessage)(nil),   // 40: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 41: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 42: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 43: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 44: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 45: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 46: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 47: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 48: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 49: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 50: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 51: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 52: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 53: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 54: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 55: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 56: isthmus.wire.v1.ClusterGateways
+	(*ClusterVerdict)(nil),   // 57: isthmus.wire.v1.ClusterVerdict
+	(*Wait)(nil),             // 58: isthmus.wire.v1.Wait
+	(*ListedAddresses)(nil),  // 59: isthmus.wire.v1.ListedAddresses
+	(*PathVerdict)(nil),      // 60: isthmus.wire.v1.PathVerdict
+	(*GatewayHost)(nil),      // 61: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 62: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 63: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 64: isthmus.wire.v1.Access
+	(*Import)(nil),           // 65: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 66: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 67: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 68: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 69: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 70: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 71: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 72: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 73: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 74: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -5868,79 +6049,82 @@ var file_wire_proto_depIdxs = []int32{
 	11, // 17: isthmus.wire.v1.Sightings.clusters:type_name -> isthmus.wire.v1.ClusterSightings
 	12, // 18: isthmus.wire.v1.ClusterSightings.sightings:type_name -> isthmus.wire.v1.Sighting
 	15, // 19: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	69, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	70, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	71, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	72, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	21, // 22: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	23, // 23: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 24: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
 	22, // 25: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	32, // 26: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	31, // 27: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	33, // 26: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	32, // 27: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
 	29, // 28: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
 	28, // 29: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
 	26, // 30: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
 	27, // 31: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
 	24, // 32: isthmus.wire.v1.Message.successor:type_name -> isthmus.wire.v1.Successor
-	30, // 33: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	33, // 34: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	38, // 35: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
-	40, // 36: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
-	43, // 37: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
-	44, // 38: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
-	22, // 39: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	21, // 40: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 41: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	61, // 42: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	22, // 43: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	66, // 44: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	67, // 45: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	49, // 46: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	32, // 47: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	50, // 48: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	53, // 49: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	48, // 50: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	55, // 51: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	51, // 52: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	52, // 53: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	54, // 54: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	19, // 55: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	60, // 56: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	59, // 57: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	56, // 58: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
-	58, // 59: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
-	60, // 60: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
-	57, // 61: isthmus.wire.v1.ClusterVerdict.down_only_for:type_name -> isthmus.wire.v1.ListedAddresses
-	3,  // 62: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	63, // 63: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	62, // 64: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	65, // 65: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	71, // 66: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	72, // 67: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	61, // 68: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	49, // 69: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	50, // 70: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	53, // 71: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	64, // 72: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	64, // 73: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	43, // 74: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	45, // 75: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	46, // 76: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	41, // 77: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	39, // 78: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	36, // 79: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	34, // 80: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
-	44, // 81: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	21, // 82: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	47, // 83: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	42, // 84: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	39, // 85: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	37, // 86: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	35, // 87: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
-	81, // [81:88] is the sub-list for method output_type
-	74, // [74:81] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	30, // 33: isthmus.wire.v1.Message.left:type_name -> isthmus.wire.v1.Left
+	31, // 34: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	34, // 35: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	39, // 36: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
+	41, // 37: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	44, // 38: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	45, // 39: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	22, // 40: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	21, // 41: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 42: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	63, // 43: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	22, // 44: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	68, // 45: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	69, // 46: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	50, // 47: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	33, // 48: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	51, // 49: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	54, // 50: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	49, // 51: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	56, // 52: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	52, // 53: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	53, // 54: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	55, // 55: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	19, // 56: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	62, // 57: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	61, // 58: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	57, // 59: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
+	60, // 60: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
+	62, // 61: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
+	59, // 62: isthmus.wire.v1.ClusterVerdict.down_only_for:type_name -> isthmus.wire.v1.ListedAddresses
+	58, // 63: isthmus.wire.v1.ClusterVerdict.waits:type_name -> isthmus.wire.v1.Wait
+	62, // 64: isthmus.wire.v1.ClusterVerdict.suspects:type_name -> isthmus.wire.v1.GatewayState
+	3,  // 65: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	65, // 66: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	64, // 67: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	67, // 68: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	73, // 69: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	74, // 70: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	63, // 71: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	50, // 72: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	51, // 73: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	54, // 74: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	66, // 75: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	66, // 76: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	44, // 77: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	46, // 78: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	47, // 79: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	42, // 80: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	40, // 81: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	37, // 82: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	35, // 83: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
+	45, // 84: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	21, // 85: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	48, // 86: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	43, // 87: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	40, // 88: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	38, // 89: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	36, // 90: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
+	84, // [84:91] is the sub-list for method output_type
+	77, // [77:84] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -5957,10 +6141,11 @@ func file_wire_proto_init() {
 		(*Message_Reach)(nil),
 		(*Message_RelayCheck)(nil),
 		(*Message_Successor)(nil),
+		(*Message_Left)(nil),
 	}
-	file_wire_proto_msgTypes[32].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[37].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[39].OneofWrappers = []any{
+	file_wire_proto_msgTypes[33].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[38].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[40].OneofWrappers = []any{
 		(*SessionMessage_Member)(nil),
 		(*SessionMessage_Message)(nil),
 		(*SessionMessage_Liveness)(nil),
@@ -5968,7 +6153,7 @@ func file_wire_proto_init() {
 		(*SessionMessage_Piece)(nil),
 		(*SessionMessage_PullEnd)(nil),
 	}
-	file_wire_proto_msgTypes[47].OneofWrappers = []any{
+	file_wire_proto_msgTypes[48].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -5985,7 +6170,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   73,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -12,8 +12,10 @@ type Health struct {
 	IsDown bool
 	// KeepsTier reports that missing heartbeats do not demote the export.
 	KeepsTier bool
-	// KeepsClients reports that the export is selected as if it passed its checks, because no standby has proved better.
+	// KeepsClients reports that the export is selected as if it passed its checks, because no standby has proved better,
+	// or because of its Delay.
 	KeepsClients bool
+	Delay        Delay
 }
 
 // Cause says why an export stays in the answers or leaves them.

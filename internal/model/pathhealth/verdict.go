@@ -89,6 +89,13 @@ type ClusterVerdict struct {
 	DownOnlyFor map[netip.Addr]Listers
 	// Held has the single writers, as NAME.NAMESPACE, whose export fails but keeps its clients: see package hold.
 	Held map[string]bool
+	// Waits has the failed exports of services with a failover delay, by the same names.
+	Waits map[string]Wait
+	// IgnoresDelays reports that the watcher never ends a wait, so that none may begin. That is so in c04442a2.
+	IgnoresDelays bool
+
+	// Suspects are the ports that have failed their first checks, but too few to be down.
+	Suspects map[Port]bool
 }
 
 // Spares reports whether an address that is down is so only for other namespaces than an owner.
@@ -120,12 +127,17 @@ func (v *ClusterVerdict) Inherit(earlier *ClusterVerdict) {
 		return
 	}
 
+	isInheriting := v.IsFirstRound
 	for path, now := range v.Paths {
 		cannotTell := now.State == Undecided || now.State == NoRoute
 		if cannotTell && earlier.Paths[path].State == Down {
 			v.Paths[path] = earlier.Paths[path]
+			isInheriting = true
 		}
 	}
+	isInheriting = isInheriting || v.Endpoints.after(earlier.Endpoints) != v.Endpoints
+	v.inheritWaits(earlier, isInheriting)
+
 	v.Endpoints = v.Endpoints.after(earlier.Endpoints)
 	v.Gossip = v.Gossip.after(earlier.Gossip)
 	v.Cluster = v.Cluster.after(earlier.Cluster)
@@ -135,6 +147,32 @@ func (v *ClusterVerdict) Inherit(earlier *ClusterVerdict) {
 			all := maps.Clone(earlier.DownOnlyFor)
 			maps.Copy(all, v.DownOnlyFor)
 			v.DownOnlyFor = all
+		}
+	}
+}
+
+// inheritWaits keeps clients from returning to a dead export that they have left, and lets them leave one that only an inherited
+// failure shows. isInheriting reports that there may be such a failure.
+func (v *ClusterVerdict) inheritWaits(earlier *ClusterVerdict, isInheriting bool) {
+	if earlier.IgnoresDelays { // clients have left, without any wait, whatever was down under that watcher
+		v.IgnoresDelays = v.IgnoresDelays || isInheriting
+		for service, wait := range v.Waits {
+			if wait.IsSinceStart {
+				v.Waits[service] = Wait{State: Over, IsSinceStart: true}
+				delete(v.Held, service)
+			}
+		}
+	}
+
+	for service, before := range earlier.Waits {
+		wait, isKnown := v.Waits[service]
+		haveLeft := before.State != Running && !before.WasHeld && !earlier.Held[service]
+		switch {
+		case !isKnown && isInheriting && before.IsInherited:
+			v.Waits[service] = before
+		case isKnown && wait.IsSinceStart && haveLeft && wait.State <= before.State:
+			v.Waits[service] = Wait{State: before.State, IsSinceStart: true}
+			delete(v.Held, service)
 		}
 	}
 }
@@ -154,5 +192,6 @@ func (v *ClusterVerdict) Equal(o *ClusterVerdict) bool {
 	return v.Endpoints == o.Endpoints && v.Gossip == o.Gossip && v.Cluster == o.Cluster &&
 		v.IsPartial == o.IsPartial && v.IsFirstRound == o.IsFirstRound &&
 		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited) &&
-		maps.Equal(v.DownOnlyFor, o.DownOnlyFor) && maps.Equal(v.Held, o.Held)
+		maps.Equal(v.DownOnlyFor, o.DownOnlyFor) && maps.Equal(v.Held, o.Held) && maps.Equal(v.Waits, o.Waits) &&
+		v.IgnoresDelays == o.IgnoresDelays && maps.Equal(v.Suspects, o.Suspects)
 }

@@ -150,6 +150,9 @@ func TestEqual(t *testing.T) {
 			{Failures: httpsOnly},
 			{Inherited: httpsOnly},
 			{Held: map[string]bool{"db.shop": true}},
+			{Waits: map[string]Wait{"db.shop": {}}},
+			{IgnoresDelays: true},
+			{Suspects: httpsOnly},
 		}
 	}
 	for i, a := range verdicts() {

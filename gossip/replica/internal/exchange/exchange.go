@@ -59,6 +59,8 @@ type Config struct {
 	Refused func(sender, cluster string, err error)
 	// Passed receives the health checks that a sibling reports with TellPassed. It may be nil.
 	Passed func(targets []uint64)
+	// Left receives the exports that a sibling reports with TellLeft. It may be nil.
+	Left func(exports []uint64)
 	// TunnelProblem returns why a cluster's tunnel fails all health checks, or "". Setting it enables the checks of reach.go.
 	TunnelProblem func(cluster string) string
 	// Ready reports whether this watcher serves its agents. Nil: never.

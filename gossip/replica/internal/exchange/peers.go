@@ -52,6 +52,15 @@ func (x *Exchange) TellPassed(targets []uint64) {
 	}
 }
 
+// TellLeft notifies our siblings of failed exports that clients have left.
+func (x *Exchange) TellLeft(exports []uint64) {
+	const perPacket = 800
+	for some := range slices.Chunk(exports, perPacket) {
+		siblings, _ := x.routeTargets(x.cluster, &wire.Route{Siblings: true})
+		x.send(siblings, marshal(&wire.Message{Body: &wire.Message_Left{Left: &wire.Left{Exports: some}}}))
+	}
+}
+
 // peers returns the live members of the pool, without this watcher.
 func (x *Exchange) peers() []rpc.Peer {
 	n := x.network.Load()

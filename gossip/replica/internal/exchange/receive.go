@@ -40,6 +40,10 @@ func (x *Exchange) HandleMessage(sender string, encoded []byte) {
 		if x.Passed != nil && isMemberOf(sender, x.cluster) {
 			x.Passed(body.Passed.GetTargets())
 		}
+	case *wire.Message_Left:
+		if x.Left != nil && isMemberOf(sender, x.cluster) {
+			x.Left(body.Left.GetExports())
+		}
 	case *wire.Message_Reach:
 		x.handleReach(sender, body.Reach)
 	case *wire.Message_RelayCheck:

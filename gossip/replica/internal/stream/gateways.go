@@ -51,7 +51,7 @@ func (s *Service) SetGateways(g *discovery.GatewayStates, preliminary bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	states := &discovery.GatewayStates{Clusters: g.Clusters, Hosts: g.Hosts, Verdicts: g.Verdicts, Preliminary: preliminary}
+	states := &discovery.GatewayStates{Clusters: g.Clusters, Hosts: g.Hosts, Verdicts: g.Verdicts, Preliminary: preliminary, Joining: g.Joining}
 	before := s.gateways.Load()
 	if before != nil {
 		states.Virtual, states.Ports = before.Virtual, before.Ports
@@ -92,7 +92,7 @@ func EncodeGateways(g *discovery.GatewayStates) *wire.GatewayStates {
 // A message is full at half of rpc.MaxMessage. A cluster is never split, so a larger one gets a message of its own.
 func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates] {
 	return func(yield func(*wire.GatewayStates) bool) {
-		m := &wire.GatewayStates{Whole: old == nil, Preliminary: g.Preliminary, HasVerdicts: g.Verdicts != nil}
+		m := &wire.GatewayStates{Whole: old == nil, Preliminary: g.Preliminary, Joining: g.Joining, HasVerdicts: g.Verdicts != nil}
 		size := 0 // of the clusters in m
 
 		// A cluster that only old has is sent without states, which clears its health at the agent.
@@ -111,7 +111,7 @@ func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates
 				if !yield(m) {
 					return
 				}
-				m = &wire.GatewayStates{Preliminary: g.Preliminary, HasVerdicts: g.Verdicts != nil}
+				m = &wire.GatewayStates{Preliminary: g.Preliminary, Joining: g.Joining, HasVerdicts: g.Verdicts != nil}
 				size = proto.Size(c)
 			}
 			m.Clusters = append(m.Clusters, c)
@@ -164,6 +164,7 @@ func ApplyGateways(before *discovery.GatewayStates, msg *wire.GatewayStates, lim
 		Hosts:       map[string]discovery.GatewayHosts{},
 		Verdicts:    applyVerdicts(before, msg, limits.Clusters),
 		Preliminary: msg.GetPreliminary(),
+		Joining:     msg.GetJoining(),
 	}
 	if before != nil {
 		maps.Copy(next.Hosts, before.Hosts)

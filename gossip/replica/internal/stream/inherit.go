@@ -69,14 +69,25 @@ func inheritedVerdicts(before *discovery.GatewayStates) map[string]*pathhealth.C
 		}
 
 		kept.Inherited = failedPorts(&kept, before.Clusters[cluster])
+		kept.Waits = inheritedWaits(&kept)
 		kept.Failures = nil       // they are in Inherited now
 		kept.Held = nil           // only the watcher that holds a service could release it
 		kept.IsFirstRound = false // see isOnlyInherited
-		if len(kept.Inherited) > 0 || kept.IsAnyDown() {
+		if len(kept.Inherited)+len(kept.Waits) > 0 || kept.IsAnyDown() {
 			all[cluster] = &kept
 		}
 	}
 	return all
+}
+
+// inheritedWaits returns a copy of the waits, each marked as inherited.
+func inheritedWaits(v *pathhealth.ClusterVerdict) map[string]pathhealth.Wait {
+	inherited := maps.Clone(v.Waits)
+	for service, wait := range inherited {
+		wait.IsInherited, wait.WasHeld = true, wait.WasHeld || v.Held[service]
+		inherited[service] = wait
+	}
+	return inherited
 }
 
 // failedPorts returns all ports of a cluster that are down, by its verdict, by earlier watchers or by their own states. A

@@ -24,7 +24,7 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, maxBytes int) *wire.ClusterVerd
 
 	w := &wire.ClusterVerdict{
 		Endpoints: uint32(v.Endpoints), Gossip: uint32(v.Gossip), Cluster: uint32(v.Cluster),
-		Partial: v.IsPartial, FirstRound: v.IsFirstRound,
+		Partial: v.IsPartial, FirstRound: v.IsFirstRound, EndsWaits: !v.IgnoresDelays,
 	}
 
 	// p.Lost says for whom a path is down: for the gateways of its Owner, usually a namespace, or for all if Owner is empty.
@@ -35,10 +35,11 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, maxBytes int) *wire.ClusterVerd
 	// Failures come first. Held and DownOnlyFor only make exceptions, so an agent that lacks them acts on every failure.
 	// All failures fit, unless a thousand host names with many addresses have used up the message (see encodeCluster).
 	free := freeBytes(maxBytes - proto.Size(w))
-	for at := range v.Failures {
-		failure := &wire.GatewayState{Addr: at.Addr().AsSlice(), Port: uint32(at.Port()), Check: uint32(at.Check)}
-		if free.reserve(proto.Size(failure)) {
-			w.Failures = append(w.Failures, failure)
+	w.Failures = free.encodePorts(v.Failures)
+	for service, wait := range v.Waits { // an agent that lacks one keeps the clients where they are
+		encoded := &wire.Wait{Service: service, State: uint32(wait.State), Until: wait.Until, SinceStart: wait.IsSinceStart}
+		if free.reserve(proto.Size(encoded)) {
+			w.Waits = append(w.Waits, encoded)
 		}
 	}
 	for service := range v.Held {
@@ -51,6 +52,7 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, maxBytes int) *wire.ClusterVerd
 			w.DownOnlyFor = append(w.DownOnlyFor, group)
 		}
 	}
+	w.Suspects = free.encodePorts(v.Suspects)
 	return w
 }
 
@@ -68,6 +70,27 @@ func (free *freeBytes) reserve(size int) bool {
 	return true
 }
 
+// encodePorts encodes as many ports as fit.
+func (free *freeBytes) encodePorts(ports map[pathhealth.Port]bool) (all []*wire.GatewayState) {
+	for at := range ports {
+		port := &wire.GatewayState{Addr: at.Addr().AsSlice(), Port: uint32(at.Port()), Check: uint32(at.Check)}
+		if free.reserve(proto.Size(port)) {
+			all = append(all, port)
+		}
+	}
+	return all
+}
+
+func decodePorts(all []*wire.GatewayState) map[pathhealth.Port]bool {
+	ports := map[pathhealth.Port]bool{}
+	for _, port := range all {
+		if at, ok := decodeGatewayAddress(port); ok {
+			ports[portOf(at)] = true
+		}
+	}
+	return ports
+}
+
 // groupByNamespaces encodes DownOnlyFor. Addresses with the same Listers, a comma-separated list of namespaces, share an entry.
 func groupByNamespaces(all map[netip.Addr]pathhealth.Listers) map[pathhealth.Listers]*wire.ListedAddresses {
 	groups := map[pathhealth.Listers]*wire.ListedAddresses{}
@@ -83,15 +106,18 @@ func groupByNamespaces(all map[netip.Addr]pathhealth.Listers) map[pathhealth.Lis
 // decodeVerdict is the inverse of encodeVerdict. It skips invalid entries.
 func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 	v := &pathhealth.ClusterVerdict{
-		Endpoints:    decodeState(w.GetEndpoints()),
-		Gossip:       decodeState(w.GetGossip()),
-		Cluster:      decodeState(w.GetCluster()),
-		IsPartial:    w.GetPartial(),
-		IsFirstRound: w.GetFirstRound(),
-		Paths:        map[pathhealth.Path]pathhealth.PathVerdict{},
-		Failures:     map[pathhealth.Port]bool{},
-		DownOnlyFor:  map[netip.Addr]pathhealth.Listers{},
-		Held:         map[string]bool{},
+		Endpoints:     decodeState(w.GetEndpoints()),
+		Gossip:        decodeState(w.GetGossip()),
+		Cluster:       decodeState(w.GetCluster()),
+		IsPartial:     w.GetPartial(),
+		IsFirstRound:  w.GetFirstRound(),
+		Paths:         map[pathhealth.Path]pathhealth.PathVerdict{},
+		Failures:      decodePorts(w.GetFailures()),
+		Suspects:      decodePorts(w.GetSuspects()),
+		DownOnlyFor:   map[netip.Addr]pathhealth.Listers{},
+		Held:          map[string]bool{},
+		Waits:         map[string]pathhealth.Wait{},
+		IgnoresDelays: !w.GetEndsWaits(),
 	}
 
 	for _, p := range w.GetPaths() {
@@ -104,9 +130,10 @@ func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 		}
 	}
 
-	for _, failure := range w.GetFailures() {
-		if at, ok := decodeGatewayAddress(failure); ok {
-			v.Failures[portOf(at)] = true
+	for _, wait := range w.GetWaits() {
+		if wait.GetState() <= uint32(pathhealth.Over) {
+			state := pathhealth.WaitState(wait.GetState())
+			v.Waits[wait.GetService()] = pathhealth.Wait{State: state, Until: wait.GetUntil(), IsSinceStart: wait.GetSinceStart()}
 		}
 	}
 	for _, service := range w.GetHeld() {

@@ -26,6 +26,11 @@ func lostEast() *discovery.GatewayStates {
 		Failures:    map[pathhealth.Port]bool{portOf(deadAddress): true},
 		DownOnlyFor: map[netip.Addr]pathhealth.Listers{deadAddress.Addr(): "bank,shop"},
 		Held:        map[string]bool{"db.shop": true},
+		Suspects:    map[pathhealth.Port]bool{{AddrPort: netip.MustParseAddrPort("192.0.2.9:80")}: true},
+		Waits: map[string]pathhealth.Wait{
+			"db.shop":   {Until: 1e9},
+			"logs.shop": {State: pathhealth.Over, IsSinceStart: true},
+		},
 		Paths: map[pathhealth.Path]pathhealth.PathVerdict{
 			{Kind: 2}:             {State: pathhealth.Down, Lost: pathhealth.Scope{All: true}},
 			{Kind: 3, IPv6: true}: {State: pathhealth.Down, Lost: pathhealth.Scope{Owner: "shop"}},
@@ -57,10 +62,21 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 				if tt.wantKept {
 					require.True(t, got.Verdicts["east"].Spares("voice", deadAddress.Addr()), "the failure stays that of its listers")
 					require.Empty(t, got.Verdicts["east"].Held)
+					require.Equal(t, pathhealth.Wait{Until: 1e9, IsInherited: true, WasHeld: true}, got.Verdicts["east"].Waits["db.shop"])
 				}
 			}
 		})
 	}
+}
+
+// TestWatcherWithoutWaits: a watcher of c04442a2 ends no wait, so its agents must begin none.
+func TestWatcherWithoutWaits(t *testing.T) {
+	require.True(t, decodeVerdict(&wire.ClusterVerdict{}).IgnoresDelays)
+	require.False(t, decodeVerdict(encodeVerdict(&pathhealth.ClusterVerdict{}, rpc.MaxMessage)).IgnoresDelays)
+}
+
+func TestUnknownWaitStateEndsNoWait(t *testing.T) {
+	require.Empty(t, decodeVerdict(&wire.ClusterVerdict{Waits: []*wire.Wait{{Service: "db.shop", State: 258}}}).Waits)
 }
 
 func TestFailuresFitIntoAMessage(t *testing.T) {
