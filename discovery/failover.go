@@ -23,8 +23,8 @@ type Failover struct {
 	// MaxRequests is how many requests each of the clients' tunnel Pods may have waiting for each ready endpoint.
 	// 0 means no limit.
 	MaxRequests uint32
-	// Delay is how long clients wait for this cluster after its last ready endpoint has gone. With a delay, tunnels
-	// leave the cluster only when its record or its health checks say so, so that all clients move together.
+	// Delay is how long clients wait for this cluster after its last ready endpoint has gone, or its health checks
+	// have begun to fail. With a delay, tunnels leave the cluster only for these reasons, so that all clients move together.
 	Delay time.Duration
 	// WaitUntil is when a running Delay ends, in Unix seconds. The exporting cluster then clears it, so readers need no
 	// clock.

@@ -90,7 +90,11 @@ func (w *world) measure(times map[string]time.Duration) {
 }
 
 func (w *world) decider() *answer.Decider {
-	return answer.New(answer.Source{
+	return answer.New(w.source(), slog.New(slog.DiscardHandler))
+}
+
+func (w *world) source() answer.Source {
+	return answer.Source{
 		Table: w.table, Viewer: func() *discovery.Viewer { return w.viewer }, Gateways: func() *discovery.GatewayStates { return w.gateways },
 		Heard: func(cluster string) (time.Time, bool) {
 			if w.heard == nil {
@@ -99,7 +103,7 @@ func (w *world) decider() *answer.Decider {
 			at, ok := w.heard[cluster]
 			return at, ok
 		},
-	}, slog.New(slog.DiscardHandler))
+	}
 }
 
 func explain(t testing.TB, d *answer.Decider, q answer.Question) *answer.Explanation {

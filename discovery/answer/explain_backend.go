@@ -43,6 +43,8 @@ func (t *tunnelTraffic) correctOutcome(o *outcome, cluster string) {
 // explainUnusedBackend says why the tunnel sends no traffic to a backend whose cluster is eligible for DNS.
 func (t *tunnelTraffic) explainUnusedBackend(o *outcome, b serving.Backend) {
 	switch {
+	case b.Obstacle == serving.Outranked:
+		// DNS has it on standby, and says why.
 	case b.Obstacle.Rank() == serving.RankEjected:
 		o.ruleOut(reasonEjected, "ejected: "+b.Describe())
 	case !b.Obstacle.Works():
@@ -59,11 +61,13 @@ func (t *tunnelTraffic) explainUsedBackend(o *outcome, b serving.Backend) {
 	}
 
 	// A failover delay (isthmus.dev/failover-delay) keeps clients with a failing cluster, so that a database, say, can
-	// restart. Either no Pod is ready there and the delay is running, or Pods are ready but the tunnel sees failures.
+	// restart. Either the delay is running, or only the tunnel sees failures.
 	isWaitingForPods := b.Obstacle == serving.Awaited
 	isKeptDespiteFailures := b.Holds && b.Obstacle != serving.None
 
 	switch {
+	case b.Delay().IsRunning():
+		o.setReason(reasonFailoverDelay, b.Describe()+"; "+b.Delay().Remedy())
 	case isWaitingForPods:
 		o.setReason(reasonFailoverDelay, b.Describe())
 	case isKeptDespiteFailures:

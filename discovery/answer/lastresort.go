@@ -53,7 +53,7 @@ func (s *state) decideAmongUnready(d *Decision, in *inputs, isIncluded func(*dis
 	isAnyIncluded := false
 	for i, export := range d.Entry.Candidates {
 		c := &assumed.candidates[i]
-		if c.Ready > 0 || !isIncluded(export.Service) {
+		if d.All.Verdicts[i].IsBarred || c.Ready > 0 || !isIncluded(export.Service) {
 			c.Drained = true // makes package locality ignore it
 			continue
 		}

@@ -10,12 +10,13 @@ import (
 
 // Package liveness says which clusters are silent. This file gives it the time, and reports its results.
 
-// Run checks for missing heartbeats once a second until ctx ends, and logs when the local cluster is cut off.
+// Run checks for missing heartbeats and ended waits once a second until ctx ends, and logs when the local cluster is cut off.
 func (t *tracker) Run(ctx context.Context) error {
 	ticker := time.Tick(time.Second)
 	wasCutOff := false
 	for {
 		t.updateLiveness()
+		t.clock.advance(&t.source, time.Now())
 
 		isCutOff := t.liveness.State().IsCutOff()
 		switch {

@@ -75,7 +75,8 @@ func TestRunLogsCutOffOnce(t *testing.T) {
 			return time.Now(), true
 		}
 		var log strings.Builder
-		source := answer.Source{Table: w.table, Viewer: func() *discovery.Viewer { return w.viewer }, Heard: heard}
+		source := w.source()
+		source.Heard = heard
 
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
@@ -89,7 +90,8 @@ func TestSharedTracker(t *testing.T) {
 	w := newWorld(t, "west us-west/a 0/1", "east us-east/a 1/1")
 	heard := func(string) (time.Time, bool) { return time.Now().Add(-time.Minute), true }
 	var tracker liveness.Tracker
-	source := answer.Source{Table: w.table, Viewer: func() *discovery.Viewer { return w.viewer }, Heard: heard, Liveness: &tracker}
+	source := w.source()
+	source.Heard, source.Liveness = heard, &tracker
 	d := answer.New(source, slog.New(slog.DiscardHandler))
 
 	ended, cancel := context.WithCancel(t.Context())

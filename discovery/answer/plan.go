@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // A plan says which clusters are selected, and which share of the clients each one gets. Usually a Decision has a single
@@ -93,6 +94,9 @@ func (d *Decision) makePlanWithin(f family, in *inputs) *locality.Plan {
 	for i := range candidates {
 		if lacksFamily(i) {
 			excludeCandidate(&candidates[i])
+		}
+		if d.Routes[i].failsIn(f) { // a route shows that only once the wait for the family is over
+			candidates[i].Health.Delay = pathhealth.Delay{}
 		}
 	}
 	return locality.Decide(in.viewer, in.policy, candidates)

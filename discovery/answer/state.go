@@ -43,6 +43,7 @@ type state struct {
 	records  *[]*discovery.Cluster
 	gateways *discovery.GatewayStates
 	liveness *liveness.State
+	clock    clockReading
 
 	// What is derived from them.
 	policies  *locality.Policies
@@ -59,6 +60,7 @@ type tracker struct {
 	logger   *slog.Logger
 	latest   atomic.Pointer[state]
 	liveness *liveness.Tracker
+	clock    waitClock
 
 	mu       sync.Mutex
 	routing  string                          // the policy that was read last; guarded by mu
@@ -102,7 +104,8 @@ func (t *tracker) isCurrent(s *state) bool {
 		s.viewer == t.source.Viewer() &&
 		s.gateways == t.source.Gateways() &&
 		s.records == t.source.Table.Records() &&
-		s.liveness == t.liveness.State()
+		s.liveness == t.liveness.State() &&
+		s.clock == t.clock.read(&t.source)
 }
 
 // updateLocked rebuilds the state from the source.
@@ -120,6 +123,7 @@ func (t *tracker) updateLocked() *state {
 		policies: t.compileLocked(viewer.Routing),
 		gateways: t.source.Gateways(),
 		liveness: t.liveness.State(),
+		clock:    t.clock.read(&t.source),
 		taken:    old.taken,
 		rules:    old.rules,
 	}
@@ -130,7 +134,10 @@ func (t *tracker) updateLocked() *state {
 		s.taken = discovery.ParseTaken(viewer.Taken)
 	}
 
-	live := route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Liveness: s.liveness, Taken: s.taken}
+	live := route.Live{
+		Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Liveness: s.liveness, Taken: s.taken,
+		IncompleteSince: s.clock.incompleteSince, Now: s.clock.now,
+	}
 	s.view = route.New(viewer, *s.records, live)
 	s.latencies = latenciesOf(s.gateways, old.latencies)
 
@@ -147,11 +154,15 @@ func (s *state) givesSameDecisions(old *state) bool {
 	return s.viewer == old.viewer &&
 		s.records == old.records &&
 		s.policies == old.policies &&
+		s.clock == old.clock &&
+		isJoining(s.gateways) == isJoining(old.gateways) &&
 		s.liveness.HasSameFreshness(old.liveness) &&
 		s.gateways.SameAddresses(old.gateways) &&
 		maps.EqualFunc(verdictsOf(s.gateways), verdictsOf(old.gateways), (*pathhealth.ClusterVerdict).Equal) &&
 		maps.EqualFunc(s.latencies, old.latencies, clusterLatency.differsOnlyByJitter)
 }
+
+func isJoining(gateways *discovery.GatewayStates) bool { return gateways != nil && gateways.Joining }
 
 func verdictsOf(gateways *discovery.GatewayStates) map[string]*pathhealth.ClusterVerdict {
 	if gateways == nil {

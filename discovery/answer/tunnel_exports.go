@@ -76,6 +76,7 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *
 		Resolves:         decision.HasVirtualIP(), // DNS points to the tunnel
 		IncludesLocal:    s.virtualIPIncludesLocal(e),
 		MayHaveOneWriter: route.MayHaveOneWriter(e),
+		FailoverDelay:    route.FailoverDelay(e),
 		BypassesTunnel:   !isOnLoopback,
 	}
 
@@ -97,6 +98,7 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *
 			Total:      c.Service.Total(),
 			Forwarding: s.view.Forwarding(c, routes[i].Reach, namesCluster),
 			Answers:    decision.actualShare(i, candidates),
+			Delay:      decision.All.Verdicts[i].Delay,
 		}
 		if c.Service.Tunnel && c.Cluster != viewer.Cluster {
 			export.Relays = s.view.Relays(c.Cluster)

@@ -1,6 +1,7 @@
 package locality
 
 import (
+	"math"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -49,6 +50,19 @@ type Candidate struct {
 func (c *Candidate) IsDown() bool {
 	isGatewayDown := c.Reach.Remote() && c.Gateway == GatewayDown
 	return c.Health.IsDown || isGatewayDown
+}
+
+// PriorityLimit returns the highest Priority that may get clients, as far as this candidate's failover delay is concerned.
+// An operator's drain ends that delay.
+func (c *Candidate) PriorityLimit() uint32 {
+	switch phase := c.Health.Delay.Phase; {
+	case c.isIgnored():
+	case phase == pathhealth.AwaitsTable:
+		return c.Priority - 1 // which is above 0 in this phase
+	case phase != pathhealth.NoDelay && c.Holds && !c.isDrainedByOperator():
+		return c.Priority
+	}
+	return math.MaxUint32
 }
 
 // isIgnored reports whether the caller wants a decision as if the cluster did not exist.

@@ -16,6 +16,8 @@ import "math"
 //	west      1          down         roleOut
 //	east      2          unimpaired   roleEligible
 //	north     3          unimpaired   roleOutranked
+//
+// While a failover delay protects a candidate, no higher number becomes active, even if that leaves none eligible.
 
 // impairment is a candidate's most serious problem. A higher value is worse.
 type impairment uint8
@@ -43,13 +45,19 @@ const (
 // eligibility is what the eligible candidates have in common.
 type eligibility struct {
 	priority   uint32 // the active isthmus.dev/priority
+	limit      uint32 // the highest number that the failover delay lets become active
 	impairment impairment
 }
 
 // findEligibility determines the active priority, and then the least impairment among the candidates that it does not
 // outrank. placements[i] has the impairment of candidates[i].
 func findEligibility(candidates []Candidate, placements []placement) eligibility {
-	e := eligibility{priority: findActivePriority(candidates, placements), impairment: unusable}
+	e := eligibility{limit: math.MaxUint32, impairment: unusable}
+	for i := range candidates {
+		e.limit = min(e.limit, candidates[i].PriorityLimit())
+	}
+	e.priority = min(findActivePriority(candidates, placements), e.limit)
+
 	for i, place := range placements {
 		if candidates[i].Priority <= e.priority {
 			e.impairment = min(e.impairment, place.impairment)

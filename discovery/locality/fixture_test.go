@@ -12,11 +12,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // read makes a candidate of a line:
 //
 //	NAME LOCALITY READY/TOTAL [up|down|silent|frozen|drained|spare|unchecked|partly|endpoint|REACH|rtt=TIME|band=N|weight=N|priority=N|holds]...
+//
+// The phases of a failover delay are standing, awaits-recovery and awaits-table.
 //
 // The viewer's cluster is reached by service, others by gateway.
 func read(t testing.TB, line string) locality.Candidate {
@@ -51,6 +54,13 @@ func read(t testing.TB, line string) locality.Candidate {
 			c.Gateway = locality.GatewayPartly
 		case "holds":
 			c.Holds = true
+		case "standing":
+			c.Health.Delay.Phase = pathhealth.Standing
+		case "awaits-recovery":
+			c.Health.Delay.Phase = pathhealth.AwaitsRecovery
+			c.Health.KeepsClients = c.Gateway == locality.GatewayDown
+		case "awaits-table":
+			c.Health.Delay.Phase = pathhealth.AwaitsTable
 		case "priority":
 			n, err := strconv.ParseUint(value, 10, 32)
 			require.NoError(t, err)

@@ -23,6 +23,10 @@ func (v Verdict) Rule() string {
 		rule += " (" + v.Detail + ")"
 	}
 
+	if v.Delay.IsRunning() {
+		return v.Delay.Explain(v.faultText()) + "; " + v.Delay.Remedy()
+	}
+
 	cause := v.causeText()
 	switch {
 	case v.frozen:
@@ -37,12 +41,18 @@ func (v Verdict) Rule() string {
 	return rule
 }
 
+// faultText says what is wrong with a candidate that its clients wait for.
+func (v Verdict) faultText() string {
+	if v.In {
+		return cmp.Or(v.cause.Text(), "health checks fail")
+	}
+	return v.Reason.String()
+}
+
 // causeText returns the cause of the candidate's health, if that has decided and says more than the Reason.
 func (v Verdict) causeText() string {
 	text := v.cause.Text()
 	switch {
-	case v.isAwaited && v.In:
-		return "no Pod is ready, and its clients wait for isthmus.dev/failover-delay"
 	case text == "":
 		return ""
 	case v.Reason.FailsChecks() && v.In:

@@ -16,6 +16,7 @@ func TestRuleNamesTheCause(t *testing.T) {
 	healthOf := func(cause pathhealth.Cause) pathhealth.Health {
 		return pathhealth.Health{Cause: cause, Evidence: cause.Evidence(), IsDown: cause.IsDown()}
 	}
+	awaitsPods := locality.Candidate{Holds: true, Health: pathhealth.Health{Delay: pathhealth.Delay{Phase: pathhealth.AwaitsPods}}}
 	tests := []struct {
 		name       string
 		east       locality.Candidate // behind a gateway and with one ready endpoint, unless it says otherwise
@@ -97,10 +98,10 @@ func TestRuleNamesTheCause(t *testing.T) {
 		},
 		{
 			name: "a running failover delay",
-			east: locality.Candidate{Holds: true}, hasNoReady: true, isOnlyOne: true,
-			want: "no Pod is ready, and its clients wait for isthmus.dev/failover-delay",
+			east: awaitsPods, hasNoReady: true, isOnlyOne: true,
+			want: "no Pod is ready, and its clients wait for isthmus.dev/failover-delay; to move them now, set isthmus.dev/weight=0 there",
 		},
-		{name: "the delay of a standby", east: locality.Candidate{Holds: true}, hasNoReady: true, want: "a nearer tier is available"},
+		{name: "the delay of a standby", east: awaitsPods, hasNoReady: true, want: "a nearer tier is available"},
 		{name: "a delay that is not running", east: locality.Candidate{Holds: true}, isOnlyOne: true, want: "nearest available"},
 	}
 	for _, tt := range tests {

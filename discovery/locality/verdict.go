@@ -31,15 +31,18 @@ type Verdict struct {
 	// Rule returns both as text.
 	Reason Reason
 	Detail string
+	// IsBarred reports that a failover delay keeps clients from the candidate, so it must not be offered as their next choice.
+	IsBarred bool
+	// Delay is set if clients wait for the candidate, or for the clusters that may outrank it.
+	Delay pathhealth.Delay
 
 	frozen    bool // stale, but not demoted, because most clusters' heartbeats stopped together
 	keepsTier bool // missing heartbeats do not demote it; from Candidate.Health
 	outranked bool // on standby because of its isthmus.dev/priority annotation
 
 	// What Rule needs to know of the candidate.
-	cause     pathhealth.Cause
-	isAwaited bool // only its failover delay stands in for a ready endpoint
-	isTunnel  bool
+	cause    pathhealth.Cause
+	isTunnel bool
 }
 
 // setVerdicts completes each candidate's verdict. split has the load (the part of all answers) of each group of
@@ -76,6 +79,25 @@ func (d *decision) setVerdicts(split answerSplit) {
 			v.setOut(&d.candidates[i], place.problem)
 		}
 	}
+	d.noteDelays()
+}
+
+// noteDelays marks the candidates that a failover delay keeps clients from, and those that the clients wait for.
+func (d *decision) noteDelays() {
+	isAnyBarred := false
+	for i := range d.verdicts {
+		d.verdicts[i].IsBarred = d.candidates[i].Priority > d.eligible.limit
+		isAnyBarred = isAnyBarred || d.verdicts[i].IsBarred
+	}
+
+	isAnyIn := slices.ContainsFunc(d.verdicts, func(v Verdict) bool { return v.In })
+	for i := range d.verdicts {
+		c := &d.candidates[i]
+		leavesNone := !isAnyIn && isAnyBarred && c.PriorityLimit() == d.eligible.limit
+		if c.Health.Delay.IsRunning() && (d.verdicts[i].In || leavesNone) {
+			d.verdicts[i].Delay = c.Health.Delay
+		}
+	}
 }
 
 // setOut makes the verdict that of a candidate in no answer and no tier.
@@ -87,7 +109,6 @@ func (v *Verdict) setOut(c *Candidate, problem impairment) {
 // noteCircumstances keeps what the text of the rule depends on.
 func (v *Verdict) noteCircumstances(c *Candidate) {
 	v.cause = c.Health.Cause
-	v.isAwaited = c.Holds && c.Ready == 0
 	v.isTunnel = c.Reach == ByTunnel
 }
 

@@ -132,7 +132,7 @@ func (p *Plan) addClusters(d *answer.Decision, ports []port) {
 		switch {
 		case !hasLocalPods:
 			groups = append(groups, gatewayGroups(d, i, ports)...)
-		case d.All.Verdicts[i].In, c.Service.Ready() == 0: // without a ready Pod, terminating ones may have to serve
+		case d.All.Verdicts[i].In, mayNeedTerminatingPods(d, i):
 			p.addPods(c.Service, ports)
 		}
 	}
@@ -231,12 +231,13 @@ func (p *Plan) hasPodPort(servicePort port) bool {
 	return found
 }
 
-// exportsWithPort returns the entry of a decision with only the clusters in which a port is reachable.
+// exportsWithPort returns the entry of a decision with only the clusters in which a port is reachable. Those without
+// any route stay too, because their failover delay may keep clients from the others.
 func exportsWithPort(d *answer.Decision, wanted port) *discovery.Entry {
 	e := &discovery.Entry{Key: d.Entry.Key}
 	for i, c := range d.Entry.Candidates {
 		isReachable := func(exported discovery.Port) bool {
-			return wanted == port{exported.Protocol, exported.Port} && d.Routes[i].Port(&exported) != 0
+			return wanted == port{exported.Protocol, exported.Port} && (d.Routes[i].Port(&exported) != 0 || !d.Routes[i].Reach.OK())
 		}
 		if slices.ContainsFunc(c.Service.Ports, isReachable) {
 			e.Candidates = append(e.Candidates, c)
@@ -266,7 +267,7 @@ func planTunnel(d *answer.Decision, localCluster string, perRequest bool) *Plan 
 	}
 
 	isAllLocal := getsAllTraffic(d, localIndex)
-	if isAllLocal || local.Ready() == 0 {
+	if isAllLocal || mayNeedTerminatingPods(d, localIndex) {
 		for _, exported := range local.Ports {
 			isForTunnel := perRequest && exported.Protocol == discovery.TCP && answer.IsHTTPPort(d.Entry, exported.Port)
 			if !isForTunnel {
@@ -279,6 +280,12 @@ func planTunnel(d *answer.Decision, localCluster string, perRequest bool) *Plan 
 		p.tunnelPorts = slices.DeleteFunc(slices.Clone(p.ports), p.hasPodPort)
 	}
 	return p
+}
+
+// mayNeedTerminatingPods reports whether the local Pods stay listed although none is ready. Those of a standby with a failover delay
+// do not: they would get clients as soon as one becomes ready.
+func mayNeedTerminatingPods(d *answer.Decision, local int) bool {
+	return d.Entry.Candidates[local].Service.Ready() == 0 && !d.All.Verdicts[local].IsBarred
 }
 
 // getsAllTraffic reports whether a candidate gets traffic, and no other does.

@@ -358,3 +358,20 @@ north-ipv4 53-udp:UDP/30053 8080-tcp:TCP/30081 192.0.2.9
 north-ipv6 53-udp:UDP/30053 2001:db8::9
 south-ipv6 8080-tcp:TCP/30081 2001:db8::5`, show(plan(t, all, rules, nil).Render("isthmus", nil)))
 }
+
+// TestStandbyPodsAreNotListed: kube-proxy would use one that becomes ready, before any record says so.
+func TestStandbyPodsAreNotListed(t *testing.T) {
+	pods := []*discoveryv1.EndpointSlice{{
+		AddressType: discoveryv1.AddressTypeIPv4,
+		Ports:       []discoveryv1.EndpointPort{{Name: new("http"), Protocol: new(corev1.ProtocolTCP), Port: new(int32(8080))}},
+		Endpoints:   []discoveryv1.Endpoint{{Addresses: []string{"10.1.0.1"}}},
+	}}
+	for _, delay := range []time.Duration{0, time.Minute} {
+		primary, standby := exported(1, "192.0.2.1", http), exported(0, "", http)
+		primary.Failover, standby.Failover = &discovery.Failover{Delay: delay}, &discovery.Failover{Priority: 1}
+
+		got := show(plan(t, clusters{"east": primary, "west": standby}, locality.Rules{}, nil).Render("isthmus", pods))
+		require.Contains(t, got, "192.0.2.1")
+		require.Equal(t, delay == 0, strings.Contains(got, "10.1.0.1"), got)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
@@ -58,8 +59,8 @@ func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	switch {
 	case !byOwnPods && len(viaTunnel) == 0:
 		s.State, s.Text = answer.ImportUnavailable, "not served: it has no ready Pod, and no remote cluster serves it"
-		if r.isAwaited(name.Service) {
-			s.Text = "not served: " + serving.Awaited.String()
+		if delay := r.findDelay(name.Service); delay.IsRunning() {
+			s.Text = "not served: " + delay.Explain("its primary fails") + "; " + delay.Remedy()
 		}
 		return s
 	case byOwnPods && len(remote) > 0:
@@ -86,10 +87,16 @@ func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	return s
 }
 
-// isAwaited reports whether the failover delay of a service is running in any cluster.
-func (r *round) isAwaited(service discovery.Key) bool {
-	e := r.Table.Lookup(service)
-	return e != nil && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.IsAwaited() })
+// findDelay returns the failover delay that the clients of a service wait for, or the zero value.
+func (r *round) findDelay(service discovery.Key) pathhealth.Delay {
+	if x := r.Decider.Exports(serving.Target{Service: service}); x != nil {
+		for i := range x.All {
+			if x.All[i].Delay.IsRunning() {
+				return x.All[i].Delay
+			}
+		}
+	}
+	return pathhealth.Delay{}
 }
 
 // findServers returns who serves any of the ports, and the ports that are not served. It adds each ranking to a placement.

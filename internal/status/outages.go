@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
@@ -198,8 +199,20 @@ func blame(all []impact.Obstacle) []impact.Obstacle {
 	return all[:1]
 }
 
-func describeObstacle(local capability.Installation, o impact.Obstacle) (text, remedy string) {
+// wordObstacle returns the text and the remedy of an obstacle, with the failover delay that clients wait for.
+func wordObstacle(local capability.Installation, o impact.Obstacle) (text, remedy string) {
 	text, remedy = local.Describe(o.Reason, o.Cause)
+	if o.Delay.Phase == pathhealth.AwaitsRecovery {
+		remedy += "; " + o.Delay.Remedy()
+	}
+	if o.Delay.Phase == pathhealth.AwaitsTable {
+		remedy = o.Delay.Remedy()
+	}
+	return o.Delay.Explain(text), remedy
+}
+
+func describeObstacle(local capability.Installation, o impact.Obstacle) (text, remedy string) {
+	text, remedy = wordObstacle(local, o)
 	switch {
 	case o.Reason == serving.ScaledToZero:
 		return o.Cluster + ": no Pod is left for its recent clients", "scale it up. If this is intended, the problem ends 15 minutes after the last client"

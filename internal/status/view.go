@@ -219,7 +219,7 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 			for i, c := range service.Clusters {
 				if o := findObstacle(obstacles, c.Cluster); o.Reason != serving.None {
 					service.Clusters[i].Obstacle = o.Reason
-					text, remedy := s.installation().Describe(o.Reason, o.Cause)
+					text, remedy := wordObstacle(s.installation(), o)
 					service.Clusters[i].Problem = cmp.Or(c.Problem, text+": "+remedy)
 				}
 			}

@@ -70,6 +70,7 @@ func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
 		UIDLost:     lostUIDRemedy(c),
 		File:        c.File(),
 		Passed:      postponeChecks,
+		Left:        func(exports []uint64) { w.gateways.NoteLeft(exports) },
 		DialGateway: dial.HalfOpen,
 		Logger:      w.log,
 		Registerer:  w.metrics,

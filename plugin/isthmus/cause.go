@@ -21,16 +21,17 @@ type cause struct {
 var noCause cause
 
 var (
-	causeNoTable      = cause{text: "the agent has never reached a watcher", remedy: "read its log"}
-	causeIncomplete   = cause{text: "the watcher still waits for remote clusters", remedy: "run isthmus status"}
-	causeMoreMembers  = cause{text: "the watcher has not sent all members yet", remedy: "try again"}
-	causeUnlisted     = cause{text: "its cluster publishes only some members"}
-	causeNoVirtualIP  = cause{text: "its virtual IP does not exist yet", remedy: "run isthmus status"}
-	causeNoOwnAddress = cause{text: "behind the tunnel, it has no address of its own"}
-	causeBalanced     = cause{text: "its gateway balances across all members"}
-	causeLoopback     = cause{text: dnscause.Loopback, remedy: dnscause.LoopbackRemedy}
-	causeOutOfScope   = cause{text: "no endpoint is in that zone or region"}
-	causeNoFamily     = cause{text: "no IP family has an address that clients can use"}
+	causeNoTable       = cause{text: "the agent has never reached a watcher", remedy: "read its log"}
+	causeIncomplete    = cause{text: "the watcher still waits for remote clusters", remedy: "run isthmus status"}
+	causeFailoverDelay = cause{text: "its clients wait for isthmus.dev/failover-delay", remedy: "run isthmus explain"}
+	causeMoreMembers   = cause{text: "the watcher has not sent all members yet", remedy: "try again"}
+	causeUnlisted      = cause{text: "its cluster publishes only some members"}
+	causeNoVirtualIP   = cause{text: "its virtual IP does not exist yet", remedy: "run isthmus status"}
+	causeNoOwnAddress  = cause{text: "behind the tunnel, it has no address of its own"}
+	causeBalanced      = cause{text: "its gateway balances across all members"}
+	causeLoopback      = cause{text: dnscause.Loopback, remedy: dnscause.LoopbackRemedy}
+	causeOutOfScope    = cause{text: "no endpoint is in that zone or region"}
+	causeNoFamily      = cause{text: "no IP family has an address that clients can use"}
 )
 
 // fail records the cause of a result without records, and returns the result.

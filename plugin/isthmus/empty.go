@@ -25,6 +25,11 @@ func (q *query) emptyResult(d *answer.Decision, cluster int) result {
 		return q.fail(resultServFail, causeIncomplete)
 	}
 
+	isAwaited := func(v locality.Verdict) bool { return v.Delay.IsRunning() }
+	if noClusterIsUsable && slices.ContainsFunc(d.All.Verdicts, isAwaited) {
+		return q.fail(resultServFail, causeFailoverDelay)
+	}
+
 	// A cluster behind the tunnel has an address only if a virtual IP forwards to that cluster alone.
 	isBehindTunnel := cluster != anyCluster && d.Routes[cluster].Reach == locality.ByTunnel
 	if isBehindTunnel && !q.hasOwnVirtualIP {

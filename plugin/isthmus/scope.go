@@ -60,10 +60,16 @@ func (n *name) pinPrefix() string {
 	return n.place + "." + labelPin + "." + level + "."
 }
 
-// isWorthPreferring reports whether a scope has addresses of its own, and is not down while the rest of the service is up.
+// isWorthPreferring reports whether a scope has addresses of its own, selects no cluster that a failover delay keeps
+// clients from, and is not down while the rest of the service is up.
 func isWorthPreferring(scoped, whole *answer.Decision) bool {
 	if scoped.All.Empty() || scoped.Tunnelled() {
 		return false
+	}
+	for i, c := range scoped.Entry.Candidates {
+		if scoped.All.Verdicts[i].In && whole.All.Verdicts[whole.Index(c.Cluster)].IsBarred {
+			return false
+		}
 	}
 	return !selectsDownClusters(scoped) || selectsDownClusters(whole)
 }

@@ -92,12 +92,35 @@ func (q *query) appendTargets(targets []srvTarget, source *targetSource, cluster
 
 		before := len(targets)
 		ports := q.portsForType(*n, target.route, source.candidates[i].Service.Ports, source.candidates[i:i+1])
+		if verdict.IsBarred && cluster == anyCluster { // clients would try it as soon as one connection fails
+			ports = source.leftToStandbys(ports)
+		}
 		targets = q.appendPorts(targets, target, ports, n)
 		if verdict.Stale && len(targets) > before {
 			q.usesStaleCluster = true
 		}
 	}
 	return targets
+}
+
+// leftToStandbys returns those of a standby's ports that the selected clusters lack, or have lost for longer than the failover delay.
+func (s *targetSource) leftToStandbys(ports []discovery.Port) []discovery.Port {
+	if s.plan.Empty() { // the clients wait for a cluster without a route
+		return nil
+	}
+
+	ports = slices.Clone(ports)
+	for i, c := range s.candidates {
+		for _, offered := range c.Service.Ports {
+			if !s.plan.Verdicts[i].In || s.routes.to(i).Port(&offered) == 0 {
+				continue
+			}
+			ports = slices.DeleteFunc(ports, func(p discovery.Port) bool {
+				return p.Protocol == offered.Protocol && (p.Port == offered.Port || p.Name == offered.Name)
+			})
+		}
+	}
+	return ports
 }
 
 // appendPorts appends a copy of one cluster's target for each of the ports that the name asks for.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"reflect"
+	"strconv"
 	"testing"
 	"time"
 
@@ -18,6 +19,9 @@ import (
 // In all tests, the clients and their watcher are in the cluster west, on the network flat. They use db.shop.
 const db discovery.Key = "db.shop"
 
+// start is the Unix time of the first step.
+const start = 1e9
+
 // timeline is a row of the tables. Its strings have one character for each step, which takes a second by default.
 //
 // A check is + if it passes, and - if it fails. Three failures mark a port down, and two passes bring it back.
@@ -28,6 +32,7 @@ type timeline struct {
 	// How the clusters export the service. The default is behindLoadBalancer.
 	primaryIs, standbyIs export
 	takeTurns            bool
+	requiresTunnel       bool
 	step                 time.Duration
 
 	// The checks of the two ports of each export. A third cluster exists only if it has checks.
@@ -36,9 +41,15 @@ type timeline struct {
 	third                 string
 	// primaryLost has an X while the watcher's verdict is that the primary's path or Pods are lost.
 	primaryLost string
+	// changes has what happens before a step.
+	changes map[int]func(*watcher)
+	// hasLeft stands for the other watchers of west.
+	hasLeft func(id uint64) bool
 
 	want, wantStandby string   // wantStandby is optional
 	wantHastened      []string // in the last step, as the fields above are named
+	// wantWait is optional. It has the digit of the step at which the primary's wait ends, then P if it is over for some ports, or O.
+	wantWait string
 }
 
 // export is how a cluster exports the service, and which two of its ports the watcher may check.
@@ -95,10 +106,14 @@ type watcher struct {
 	clusters  map[string]*cluster
 	takeTurns bool
 	hastened  []string
+	version   discovery.Version
+	viewer    discovery.Viewer
 }
 
 func newWatcher(row timeline) *watcher {
 	w := &watcher{table: discovery.NewTable(), clusters: map[string]*cluster{}, takeTurns: row.takeTurns}
+	w.version.Epoch = 1
+	w.viewer = discovery.Viewer{Cluster: "west", Network: "flat", RequireTunnel: row.requiresTunnel}
 	w.add("primary", row.primaryIs, row.primary, row.primaryOther)
 	w.add("standby", row.standbyIs, row.standby, row.standbyOther)
 	if row.third != "" {
@@ -124,12 +139,22 @@ func (w *watcher) add(name string, e export, ownChecks, otherChecks string) {
 	if s.Counts == nil {
 		s.Counts = []discovery.ZoneCount{{Ready: 1, Total: 1}}
 	}
-	w.table.Apply(e.cluster.Name, discovery.Update{Cluster: &e.cluster, Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
+	w.table.Apply(e.cluster.Name, discovery.Update{Cluster: &e.cluster, Services: []*discovery.Service{s}}, w.version)
 
 	c := &cluster{export: e}
 	c.addPort(name, e.own, pathhealth.Endpoint, ownChecks)
 	c.addPort(name+"Other", e.other, pathhealth.GossipAddress, otherChecks)
 	w.clusters[e.cluster.Name] = c
+}
+
+// republish returns a change to the export of a cluster.
+func republish(cluster string, change func(*discovery.Service)) func(*watcher) {
+	return func(w *watcher) {
+		s := *w.table.Service(cluster, db)
+		change(&s)
+		w.version.Seq++
+		w.table.Apply(cluster, discovery.Update{Services: []*discovery.Service{&s}}, w.version)
+	}
 }
 
 func (c *cluster) addPort(name, at string, roleIfSampled pathhealth.Role, checks string) {
@@ -185,8 +210,7 @@ func (w *watcher) check(step int, now time.Time) *discovery.GatewayStates {
 }
 
 func (w *watcher) view(states *discovery.GatewayStates) *route.View {
-	viewer := &discovery.Viewer{Cluster: "west", Network: "flat"}
-	return route.New(viewer, *w.table.Records(), route.Live{Cluster: "west", Table: w.table, Gateways: states})
+	return route.New(&w.viewer, *w.table.Records(), route.Live{Cluster: "west", Table: w.table, Gateways: states})
 }
 
 var allLost = pathhealth.ClusterVerdict{
@@ -197,14 +221,18 @@ var allLost = pathhealth.ClusterVerdict{
 }
 
 // play runs a timeline. With retries, it calls Retry instead of Update while no state changes, as the watcher does.
-func play(t *testing.T, row timeline, retries bool) {
+func play(t *testing.T, row timeline, retries bool) *hold.Keeper {
 	w := newWatcher(row)
-	keeper := hold.Keeper{Checks: w}
+	keeper := &hold.Keeper{Checks: w, HasLeft: row.hasLeft}
 	got := map[string]string{}
 
 	var before *discovery.GatewayStates
 	for step := range len(row.want) {
-		now := time.Unix(1e9, 0).Add(time.Duration(step) * cmp.Or(row.step, time.Second))
+		if change := row.changes[step]; change != nil {
+			change(w)
+			before = nil
+		}
+		now := time.Unix(start, 0).Add(time.Duration(step) * cmp.Or(row.step, time.Second))
 		states := w.check(step, now)
 		if step < len(row.primaryLost) && row.primaryLost[step] == 'X' {
 			states.Verdicts["primary"] = &allLost
@@ -222,13 +250,31 @@ func play(t *testing.T, row timeline, retries bool) {
 		for _, r := range view.Resolve(nil, w.table.Lookup(db)) {
 			got[r.Cluster] += describe(&r, keeper.Held()[r.Cluster][string(db)])
 		}
+		got["wait"] += describeWait(keeper.Waits()["primary"])
 	}
 
 	require.Equal(t, row.want, got["primary"], "primary")
 	if row.wantStandby != "" {
 		require.Equal(t, row.wantStandby, got["standby"], "standby")
 	}
+	if row.wantWait != "" {
+		require.Equal(t, row.wantWait, got["wait"], "wait")
+	}
 	require.ElementsMatch(t, row.wantHastened, w.hastened, "hastened")
+	return keeper
+}
+
+func describeWait(waits map[string]pathhealth.Wait) string {
+	wait, isKnown := waits[string(db)]
+	switch {
+	case !isKnown:
+		return "."
+	case wait.State == pathhealth.Running:
+		return strconv.FormatInt(wait.Until-1-start, 36) // Until is rounded up
+	case wait.State == pathhealth.OverForPorts:
+		return "P"
+	}
+	return "O"
 }
 
 func describe(r *route.Route, isHeld bool) string {

@@ -3,12 +3,14 @@
 // that is checked later, and its end to the one that is checked sooner.
 //
 // An export that fails is therefore "held": it keeps its place among the exports until proof.go shows that the fault is its
-// own. From then on it stays out until it passes, whatever happens to the others.
+// own. From then on it stays out until it passes, whatever happens to the others. If the service has a failover delay, the export
+// is first held for that long (delay.go).
 //
 // This has limits:
 //
 //   - Holds are kept in memory. If the watcher restarts during an outage, priorities decide among the failed exports.
-//   - A shared fault of only one IP family, or of one of several ports, can still move that family or port for some seconds.
+//     A failover delay begins again, unless another watcher reports that it is over.
+//   - Without a delay, a shared fault of only one IP family, or of one of several ports, can move that family or port for some seconds.
 //   - With health.unhealthy below 3, the proof takes one or two checks more than that setting promises.
 //
 // The watcher runs a [Keeper] on each new result, and streams the held services with the verdict about each cluster. Package
@@ -16,12 +18,14 @@
 package hold
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
@@ -35,7 +39,11 @@ type Checks interface {
 // Keeper remembers which failed exports have left. It is not safe for concurrent use.
 type Keeper struct {
 	Checks Checks
+	// HasLeft reports whether another watcher of the cluster has recently listed an ID in its Left. It may be nil.
+	HasLeft func(id uint64) bool
+
 	faults map[exportKey]fault
+	clocks map[exportKey]*clock // of all remote exports of the services with a failover delay
 }
 
 type exportKey struct {
@@ -58,7 +66,7 @@ type severity int
 const total severity = math.MaxInt
 
 func severityOf(r *route.Route) severity {
-	if r.IsDown() || r.Health.Cause == pathhealth.MainPortsFailed {
+	if r.FailsChecks() {
 		return total
 	}
 	s := severity(len(r.Closed))
@@ -70,12 +78,13 @@ func severityOf(r *route.Route) severity {
 
 // Update judges the exports of some single writers again, and forgets all others. view has the new results, without holds.
 func (k *Keeper) Update(view *route.View, table *discovery.Table, services []discovery.Key, now time.Time) {
-	earlier := k.faults
-	k.faults = map[exportKey]fault{}
-	k.judge(view, table, services, earlier, now)
+	earlier := *k
+	k.faults, k.clocks = map[exportKey]fault{}, map[exportKey]*clock{}
+	k.judge(view, table, services, &earlier, now)
 }
 
-// Retry looks again for the proofs that are missing. It costs less than Update, and will do while no result has changed.
+// Retry ends the waits that are due, and looks again for the proofs that are missing.
+// It costs less than Update, and will do while no result has changed.
 func (k *Keeper) Retry(view *route.View, table *discovery.Table, now time.Time) {
 	var services []discovery.Key
 	for key, f := range k.faults {
@@ -86,15 +95,15 @@ func (k *Keeper) Retry(view *route.View, table *discovery.Table, now time.Time) 
 	slices.Sort(services)
 	services = slices.Compact(services)
 
-	earlier := maps.Clone(k.faults)
+	earlier := Keeper{faults: maps.Clone(k.faults), clocks: k.clocks}
 	maps.DeleteFunc(k.faults, func(key exportKey, _ fault) bool {
 		_, isRetried := slices.BinarySearch(services, key.service)
 		return isRetried
 	})
-	k.judge(view, table, services, earlier, now)
+	k.judge(view, table, services, &earlier, now)
 }
 
-func (k *Keeper) judge(view *route.View, table *discovery.Table, services []discovery.Key, earlier map[exportKey]fault, now time.Time) {
+func (k *Keeper) judge(view *route.View, table *discovery.Table, services []discovery.Key, earlier *Keeper, now time.Time) {
 	p := newProver(k.Checks, view, now)
 	var routes []route.Route
 	table.Visit(services, func(e *discovery.Entry) bool {
@@ -103,15 +112,23 @@ func (k *Keeper) judge(view *route.View, table *discovery.Table, services []disc
 		}
 
 		routes = view.Resolve(routes[:0], e)
+		delay := route.FailoverDelay(e)
 		for i := range routes {
+			key, judged := exportKey{e.Key, routes[i].Cluster}, export{e.Candidates[i], &routes[i]}
+			f := earlier.faults[key]
+			if delay > 0 && routes[i].Reach != locality.ByService {
+				k.clocks[key] = cmp.Or(earlier.clocks[key], &clock{})
+				if k.isWaiting(p, key, judged, delay) {
+					k.faults[key] = fault{proven: f.proven, isHeld: true}
+					continue
+				}
+			}
+
 			severity := severityOf(&routes[i])
 			if severity == 0 {
 				continue
 			}
-
-			key := exportKey{e.Key, routes[i].Cluster}
-			f := earlier[key]
-			isOwn := severity <= f.proven || p.isOwnFault(export{e.Candidates[i], &routes[i]}, standbysOf(e, routes), &f)
+			isOwn := severity <= f.proven || p.isOwnFault(judged, standbysOf(e, routes), &f)
 			if isOwn {
 				f = fault{proven: severity}
 			}

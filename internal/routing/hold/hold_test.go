@@ -283,7 +283,7 @@ func TestStandbys(t *testing.T) {
 	}
 	awaitsPods := func(s *discovery.Service) {
 		withoutPods(s)
-		s.Failover = &discovery.Failover{Priority: 1, Delay: time.Minute, WaitUntil: 2e9}
+		s.Failover = &discovery.Failover{Priority: 1, Delay: time.Second, WaitUntil: 2e9}
 	}
 
 	playAll(t, []timeline{

@@ -24,6 +24,8 @@ import (
 //	3    the gateways of several services on its path stopped  leaves                     leaves for a standby that passes
 //	4    on a shared network, sampled Pods and gossip stopped  leaves                     leaves for a standby that passes
 //	5    heartbeats have stopped, and nothing replies          leaves for an alternative  stays
+//
+// With a failover delay, no row takes an export's clients before it has been failing for that long (delay.go).
 
 // judge returns the health of an export. r has its hops.
 func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) pathhealth.Health {
@@ -41,10 +43,11 @@ func (v *View) judge(r *Route, s *discovery.Service, service *wholeService) path
 	}
 }
 
-// isHeld reports whether the watcher has no proof yet that a single writer's fault in a cluster is not also that of its standbys.
+// isHeld reports whether a single writer's export keeps the clients of all its ports: its failover delay is running, or the watcher
+// has no proof yet that its fault is not also that of its standbys.
 func (v *View) isHeld(cluster string, s *discovery.Service) bool {
 	held := v.verdictOf(cluster).Held
-	return len(held) > 0 && held[string(s.Key())]
+	return len(held) > 0 && held[string(s.Key())] || v.waitOf(cluster, s).Until != 0
 }
 
 // findCause finds the row of the table for an export. It does not look at the service's other exports.
@@ -223,6 +226,9 @@ func (v *View) setHealth(cluster string, s *discovery.Service, hop *Hop, checks 
 		}
 
 		hop.Health = healthier(hop.Health, health)
+		if health == locality.GatewayUnchecked && v.verdictOf(cluster).Suspects[PortOf(checkKey(hop.Addr, check).Plain())] {
+			hop.isSuspect = true
+		}
 		isFastest := hop.RTT == 0 || state.RTT < hop.RTT
 		if state.RTT > 0 && isFastest {
 			hop.RTT = state.RTT
@@ -330,12 +336,19 @@ func (h *Hop) path(s *discovery.Service) pathhealth.Path {
 // assumeUncheckedUp lets unchecked hops count as up, unless they must wait for their first check.
 func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
 	isUnchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
-	if !slices.ContainsFunc(hops, isUnchecked) || v.mustAwaitFirstCheck(cluster, hops) {
+	if !slices.ContainsFunc(hops, isUnchecked) {
+		return
+	}
+
+	// After a start, the cluster that happens to be checked first must not take out the others.
+	mustAwait := v.mustAwaitFirstCheck(cluster, hops)
+	isUsable := func(h Hop) bool { return h.rank() == locality.GatewayUp }
+	if mustAwait && (!v.live.Gateways.Joining || slices.ContainsFunc(hops, isUsable)) {
 		return
 	}
 
 	for i := range hops {
-		if isUnchecked(hops[i]) {
+		if isUnchecked(hops[i]) && !(mustAwait && hops[i].isSuspect) {
 			hops[i].Health = assumedUp
 		}
 	}

@@ -24,6 +24,8 @@ type Hop struct {
 	RTT time.Duration
 	// Measured is the key of the health check that RTT is from.
 	Measured discovery.GatewayAddress
+
+	isSuspect bool // it has no state yet, but its first check has failed
 }
 
 // serviceHops lists the hops to an export's gateways or tunnel, with their health. If there are none, whyNone has the

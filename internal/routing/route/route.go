@@ -35,11 +35,17 @@ type Route struct {
 func (v *View) Resolve(routes []Route, e *discovery.Entry) []Route {
 	tunnelOnly := v.isTunnelOnly(e)
 	service := wholeService{view: v, part: e}
+	hasDelay := service.hasDelay()
 
 	routes = slices.Grow(routes, len(e.Candidates))
 	for _, export := range e.Candidates {
 		r := v.resolve(e.Key, export, tunnelOnly)
 		r.Health = v.judge(&r, export.Service, &service)
+		if hasDelay {
+			r.Holds = export.Service.IsAwaited() || export.Service.Serving() > 0 // also if only another export states the delay
+			r.Health.Delay = v.judgeDelay(&r, export.Service, &service)
+			r.Health.KeepsClients = r.Health.KeepsClients || r.Health.Delay.IsRunning() && r.FailsChecks()
+		}
 		routes = append(routes, r)
 	}
 	return routes
@@ -63,7 +69,6 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 		Freshness: v.live.Liveness.Freshness(c.cluster.Name),
 		Spare:     c.cluster.Drained || s.Drained, // used only if no other cluster can serve
 		Priority:  s.FailoverSettings().Priority,
-		Holds:     s.HoldsClients(), // its failover delay keeps clients from other clusters
 	}}
 
 	if c.Kind == Local {

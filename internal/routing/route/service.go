@@ -3,6 +3,7 @@ package route
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
@@ -16,8 +17,8 @@ func MayHaveOneWriter(e *discovery.Entry) bool {
 	})
 }
 
-// wholeService has what the health of one export needs to know about all exports of its service. Only missing
-// heartbeats need any of it, so each part is found out at its first use.
+// wholeService has what the health of one export needs to know about all exports of its service. Few services
+// need any of it, so each part is found out at its first use.
 type wholeService struct {
 	view *View
 	// part may have only some exports or endpoints, such as one zone. All parts of a service must agree.
@@ -25,6 +26,7 @@ type wholeService struct {
 
 	entry        *discovery.Entry
 	hasOneWriter bool
+	delay        time.Duration
 	lostCause    pathhealth.Cause
 }
 
@@ -32,8 +34,22 @@ func (w *wholeService) load() {
 	if w.entry != nil {
 		return
 	}
-	w.entry = cmp.Or(w.view.live.Table.Lookup(w.part.Candidates[0].Service.Key()), w.part)
+	w.entry = w.part
+	if table := w.view.live.Table; table != nil {
+		w.entry = cmp.Or(table.Lookup(w.part.Candidates[0].Service.Key()), w.part)
+	}
 	w.hasOneWriter = MayHaveOneWriter(w.entry)
+	w.delay = FailoverDelay(w.entry)
+}
+
+// hasDelay reports whether the service has a failover delay. A part without any failover settings has no standby to keep clients
+// from, and needs no lookup.
+func (w *wholeService) hasDelay() bool {
+	if !slices.ContainsFunc(w.part.Candidates, func(c discovery.Candidate) bool { return c.Service.Failover != nil }) {
+		return false
+	}
+	w.load()
+	return w.delay > 0
 }
 
 func (w *wholeService) mayHaveOneWriter() bool {

@@ -2,6 +2,7 @@ package route_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -48,4 +49,31 @@ func TestSingleWritersFollowTheTable(t *testing.T) {
 	// A cluster's own record makes the journal incomplete.
 	table.Apply("south", discovery.Update{Cluster: &discovery.Cluster{Name: "south"}, Whole: true}, version)
 	require.Empty(t, exportedBy("east"))
+}
+
+func TestSingleWritersWithADelay(t *testing.T) {
+	table := discovery.NewTable()
+	version := discovery.Version{Epoch: 1}
+	var writers route.SingleWriters
+	publish := func(name string, f *discovery.Failover) (hasChanged bool) {
+		version.Epoch++
+		s := &discovery.Service{Namespace: "shop", Name: name, Kind: discovery.KindClusterIP, Failover: f}
+		table.Apply("east", discovery.Update{Services: []*discovery.Service{s}}, version)
+		return writers.Update(table)
+	}
+
+	require.True(t, publish("web", nil), "the first scan")
+	require.False(t, publish("cart", nil))
+	require.False(t, writers.IsAnyDelayed())
+
+	require.True(t, publish("db", &discovery.Failover{Delay: time.Minute}))
+	require.True(t, writers.IsAnyDelayed())
+	require.Equal(t, []discovery.Key{"db.shop", "web.shop"}, writers.WithDelayed([]discovery.Key{"db.shop", "web.shop"}))
+
+	table.Apply("south", discovery.Update{Services: []*discovery.Service{table.Service("east", "cart.shop")}}, version)
+	require.True(t, publish("cart", &discovery.Failover{Priority: 1}))
+	require.Equal(t, []discovery.Key{"db.shop"}, writers.WithDelayed(nil), "priorities alone are no delay")
+
+	require.True(t, publish("db", nil))
+	require.False(t, writers.IsAnyDelayed())
 }

@@ -39,7 +39,14 @@ type Live struct {
 	Liveness *liveness.State          // which clusters are silent; may be nil
 	// Taken holds remote addresses that conflict with something in that cluster.
 	Taken discovery.Taken
+
+	// IncompleteSince is when the table began to lack clusters, or 0 if it has all. Now is the present time, as far as that ends a
+	// failover delay. Both are Unix seconds.
+	IncompleteSince, Now int64
 }
+
+// NotTimed is the IncompleteSince of a table whose time is not known yet.
+const NotTimed = -1
 
 // New returns a viewer's view of the clusters' records, which are sorted by name.
 func New(viewer *discovery.Viewer, records []*discovery.Cluster, live Live) *View {

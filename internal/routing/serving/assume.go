@@ -17,11 +17,11 @@ func (w World) Healed() World {
 	w.Observe = nil
 	return w.assuming(func(exports *Exports, e *Export) {
 		e.Candidate.Gateway, e.Candidate.Freshness, e.DownPorts = locality.GatewayUp, liveness.Fresh, nil
-		e.Candidate.Health = pathhealth.Health{}
+		e.Candidate.Health, e.Delay = pathhealth.Health{}, pathhealth.Delay{}
 
 		if e.Total > 0 || exports.IsLocal(e) { // a remote cluster without Pods is no part of the service
 			total := max(e.Total, 1) // the local cluster may have no Pod, and then gets one
-			e.setEndpoints(total, total)
+			exports.setEndpoints(e, total, total)
 		}
 	})
 }
@@ -35,19 +35,19 @@ func (w World) WithDrained(clusters ...string) World {
 
 // WithEndpoints returns a World in which each export of a cluster has some ready endpoints, out of a total.
 func (w World) WithEndpoints(cluster string, ready, total uint32) World {
-	return w.assuming(func(_ *Exports, e *Export) {
+	return w.assuming(func(exports *Exports, e *Export) {
 		if e.Candidate.Cluster == cluster {
-			e.setEndpoints(ready, total)
+			exports.setEndpoints(e, ready, total)
 		}
 	})
 }
 
-// setEndpoints sets all counts of an export, and Holds, which depends on them. As in Service.HoldsClients, an export with a
-// failover delay already holds its clients while it has a ready endpoint. Without one, the delay is assumed to be over.
-func (e *Export) setEndpoints(ready, total uint32) {
+// setEndpoints sets all counts of an export, and Holds, which depends on them. With a failover delay, an export
+// already holds its clients while it has a ready endpoint. Without one, the delay is assumed to be over.
+func (x *Exports) setEndpoints(e *Export, ready, total uint32) {
 	e.Ready, e.Serving, e.Total = ready, ready, total
 	e.Candidate.Ready, e.Candidate.Total = ready, total
-	e.Candidate.Holds = ready > 0 && e.Service.FailoverSettings().Delay > 0
+	e.Candidate.Holds = ready > 0 && x.FailoverDelay > 0
 }
 
 // assuming returns a World in which change is applied to each export.

@@ -1,9 +1,11 @@
 package serving
 
 import (
+	"math"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
@@ -14,7 +16,7 @@ import (
 //  2. clientObstacle: the query's clients, which the export may deny
 //  3. World.Observe: what the tunnel has observed, which can make the obstacle worse
 //
-// An export may have a failover delay (Candidate.Holds), which keeps its clients for a while after its last endpoint has failed.
+// An export may have a failover delay (Candidate.Holds), which keeps its clients for a while after it has failed.
 
 // backendOf returns the backend of exports.All[i]. template has the fields that do not depend on the export, such as Target.
 func (d *decision) backendOf(exports *Exports, i int, template Backend) Backend {
@@ -40,11 +42,32 @@ func (d *decision) backendOf(exports *Exports, i int, template Backend) Backend 
 	}
 
 	// Before the delay begins they do apply, but must not move the clients: with Holds, no backend is tried after this one.
-	b.Holds = e.Candidate.Holds && b.Obstacle == None
+	failsDuringDelay := b.Obstacle == Unreachable && e.Candidate.Health.Delay.IsRunning() && !e.isDrained()
+	b.Holds = e.Candidate.Holds && (b.Obstacle == None || failsDuringDelay)
 	if d.world.Observe != nil {
 		b.Obstacle = withObservation(b.Obstacle, d.world.Observe(d.query, b))
 	}
 	return b
+}
+
+// barStandbys rules out the backends that a failover delay keeps clients from, where no backend with Holds comes before them.
+// A primary that lacks what the query asks for bars nothing: it never had those clients.
+func barStandbys(backends []Backend) {
+	limit := uint32(math.MaxUint32)
+	for i := range backends {
+		b := &backends[i]
+		offersQuery := b.Obstacle != Lost && b.Obstacle != NoPort && b.Obstacle != NoSubset
+		isMissing := b.Rank() == RankNever || b.Export.Candidate.Health.Delay.Phase == pathhealth.AwaitsTable
+		if offersQuery && isMissing {
+			limit = min(limit, b.Export.Candidate.PriorityLimit())
+		}
+	}
+
+	for i := range backends {
+		if b := &backends[i]; b.Export.Candidate.Priority > limit && b.Rank() < RankNever {
+			b.Obstacle, b.Holds = Outranked, false
+		}
+	}
 }
 
 // withObservation combines a recorded obstacle with the one that the tunnel has observed. Usually the worse one applies.
@@ -101,7 +124,8 @@ func (d *decision) offersSubset(b *Backend) bool {
 func (d *decision) isInFailoverDelay(b *Backend) bool {
 	c := &b.Export.Candidate
 	isDelayRunning := c.Holds && b.Export.Serving == 0 && !b.Export.isDrained()
-	return isDelayRunning && c.Reach.OK() && !c.IsDown() && d.mayConnect(b)
+	hasLeft := c.IsDown() && !c.Health.Delay.IsRunning() // the wait for its failed checks has ended first
+	return isDelayRunning && c.Reach.OK() && !hasLeft && d.mayConnect(b)
 }
 
 // endpointOrRouteObstacle returns why an export has no ready endpoint to which the local cluster has a route, or None.

@@ -106,6 +106,7 @@ func (d *decision) addLeg(l leg, template Backend, selects func(*Export) bool) {
 	}
 
 	l.end = len(r.Backends)
+	barStandbys(r.Backends[l.first:])
 	r.legs = append(r.legs, l)
 }
 

@@ -28,6 +28,7 @@ func (d *decision) addGlobal(exports *Exports) {
 		b.Share = share
 		d.ranking.Backends = append(d.ranking.Backends, b)
 	}
+	barStandbys(d.ranking.Backends)
 
 	if !usesTunnel {
 		return

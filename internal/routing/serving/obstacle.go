@@ -32,6 +32,7 @@ const (
 	Denied        Obstacle = "denied"       // by its client rules
 	Unidentified  Obstacle = "unidentified" // its client rules need identities, and the local list of Pods has expired
 	Silent        Obstacle = "silent"       // a probe has found no server that answers
+	Outranked     Obstacle = "outranked"    // it is a standby, and a failover delay keeps clients from it
 	Lost          Obstacle = "lost"         // a forecast assumes that its cluster is down: see Query.Without
 )
 
@@ -153,5 +154,6 @@ var wording = map[Obstacle]struct{ text, remedy string }{
 		"no server answers connections",
 		"check that NetworkPolicies and firewalls there let the Pods of isthmus-tunnel reach the servers",
 	},
-	Lost: {"it would be down", ""},
+	Outranked: {"it is a standby, and isthmus.dev/failover-delay keeps clients from it", "repair the route to the primary"},
+	Lost:      {"it would be down", ""},
 }

@@ -79,7 +79,17 @@ func (b *Backend) Cause() pathhealth.Cause {
 }
 
 // Describe returns the backend's obstacle in words that follow the name of its cluster.
-func (b *Backend) Describe() string { return cmp.Or(b.Cause().Text(), b.Obstacle.String()) }
+func (b *Backend) Describe() string {
+	return b.Delay().Explain(cmp.Or(b.Cause().Text(), b.Obstacle.String()))
+}
+
+// Delay returns the failover delay for which the backend's clients wait. It is zero for a backend that works.
+func (b *Backend) Delay() pathhealth.Delay {
+	if b.Export == nil || b.Obstacle.Works() {
+		return pathhealth.Delay{}
+	}
+	return b.Export.Delay
+}
 
 // Serves reports whether the backend gets traffic, and is expected to handle it.
 func (b *Backend) Serves() bool { return b.Share > 0 && b.Obstacle.Works() }

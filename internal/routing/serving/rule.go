@@ -17,7 +17,7 @@ import (
 
 // addRule adds the backends of a rule. requested are the exports of the service that the client has connected to.
 func (d *decision) addRule(rule *httprule.Rule, requested *Exports, template Backend) {
-	destinations := rule.Destinations()
+	destinations := d.destinationsOf(rule, requested, template)
 	hasWeights := slices.ContainsFunc(destinations, func(to httprule.Destination) bool { return to.Weight > 0 })
 	for i, to := range destinations {
 		if to.Local { // its leg has only the local cluster, and the remote ones become a fallback
@@ -42,6 +42,21 @@ func (d *decision) addRule(rule *httprule.Rule, requested *Exports, template Bac
 	}
 
 	d.addRemoteFallbacks(requested, template, destinations)
+}
+
+// destinationsOf returns the destinations of a rule. One with a failover delay does not prefer the local cluster, which may be a standby.
+func (d *decision) destinationsOf(rule *httprule.Rule, requested *Exports, template Backend) []httprule.Destination {
+	destinations := rule.Destinations()
+	for i, to := range destinations {
+		if !to.Local {
+			continue
+		}
+		if exports, _ := d.resolveDestination(requested, template, to); exports != nil && exports.FailoverDelay > 0 {
+			destinations = slices.Clone(destinations) // the rule is shared
+			destinations[i].Local = false
+		}
+	}
+	return destinations
 }
 
 // addRemoteFallbacks adds a fallback, a leg with the remote clusters, for each destination that prefers the local cluster.

@@ -29,10 +29,12 @@ package serving
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
@@ -148,6 +150,8 @@ type Exports struct {
 	Affine bool
 	// MayHaveOneWriter reports that the exports have priorities or a failover delay, as a database with one primary does.
 	MayHaveOneWriter bool
+	// FailoverDelay is the shortest that any export states, or 0.
+	FailoverDelay time.Duration
 
 	// Listening are the ports on which the tunnel listens for the target.
 	Listening []Port
@@ -185,6 +189,8 @@ type Export struct {
 	DownPorts []Port
 	// Answers is its share of the DNS answers.
 	Answers float64
+	// Delay is set if the DNS answers wait for it.
+	Delay pathhealth.Delay
 }
 
 // IsLocal reports whether an export is the local cluster's.

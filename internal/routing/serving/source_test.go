@@ -56,6 +56,7 @@ type export struct {
 	priority    uint32
 	delay       time.Duration
 	isDelayOver bool
+	phase       pathhealth.Phase // of that delay
 
 	observed serving.Obstacle // by the tunnel
 }
@@ -117,6 +118,7 @@ func (s source) Exports(target serving.Target) *serving.Exports {
 		if cmp.Or(e.service, orders) == target.Service && (target.Cluster == "" || target.Cluster == e.cluster) {
 			x.All = append(x.All, e.build(target.Subset))
 			x.MayHaveOneWriter = x.MayHaveOneWriter || e.delay > 0 || e.priority > 0
+			x.FailoverDelay = cmp.Or(x.FailoverDelay, e.delay)
 		}
 	}
 	if len(x.All) == 0 {
@@ -136,7 +138,7 @@ func (s source) Exports(target serving.Target) *serving.Exports {
 	x.Plan = locality.Decide(x.Viewer, x.Policy, candidates)
 	x.Affine = x.Plan.Affine()
 	for i, verdict := range x.Plan.Verdicts {
-		x.All[i].Answers = verdict.Share
+		x.All[i].Answers, x.All[i].Delay = verdict.Share, verdict.Delay
 	}
 	return x
 }
@@ -168,7 +170,8 @@ func (e export) build(subset string) serving.Export {
 	return serving.Export{
 		Candidate: locality.Candidate{
 			Cluster: e.cluster, Locality: discovery.Locality{Region: cmp.Or(e.region, "us")}, Ready: count.ready, Total: count.total,
-			Reach: via.reach, Gateway: gateway, Health: pathhealth.Health{IsDown: e.isPathDown, KeepsClients: e.isHeld},
+			Reach: via.reach, Gateway: gateway,
+			Health:    pathhealth.Health{IsDown: e.isPathDown, KeepsClients: e.isHeld, Delay: pathhealth.Delay{Phase: e.phase}},
 			Freshness: e.freshness, Spare: e.isDrained, Priority: e.priority, Holds: e.delay > 0 && !e.isDelayOver,
 		},
 		Service: &record,

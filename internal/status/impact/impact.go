@@ -21,6 +21,7 @@ type Obstacle struct {
 	Cluster string           `json:"cluster"` // "" if none exports the service
 	Reason  serving.Obstacle `json:"reason"`
 	Cause   pathhealth.Cause `json:"-"` // see serving.Backend.Cause
+	Delay   pathhealth.Delay `json:"-"`
 }
 
 // Service is an affected name.
@@ -62,6 +63,9 @@ func (w *World) isSuspect(e *discovery.Entry) bool {
 		return w.Troubled[c.Cluster] > 0 || o.Disconnected[c.Cluster] || c.Service.Ready() == 0 || needsIdentities
 	}
 	if view := w.Source.View(); view != nil && view.AwaitsVirtualIP(e.Key) {
+		return true
+	}
+	if route.FailoverDelay(e) > 0 { // the loss of a route, or of a cluster's records, may keep all clients waiting
 		return true
 	}
 
@@ -123,7 +127,7 @@ func (w *World) Obstacles(e *discovery.Entry) (all []Obstacle) {
 // appendObstacles adds what keeps backends from working, without duplicates.
 func appendObstacles(all []Obstacle, backends []serving.Backend) []Obstacle {
 	for _, b := range backends {
-		if o := (Obstacle{b.Cluster, b.Obstacle, b.Cause()}); !b.Obstacle.Works() && !slices.Contains(all, o) {
+		if o := (Obstacle{b.Cluster, b.Obstacle, b.Cause(), b.Delay()}); !b.Obstacle.Works() && !slices.Contains(all, o) {
 			all = append(all, o)
 		}
 	}

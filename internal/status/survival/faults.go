@@ -3,6 +3,7 @@ package survival
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -24,8 +25,8 @@ type traits struct {
 	followsDrain, spills bool
 	// movesWhole reports that some of perRequest cannot shift a share of their requests, so that only an ejection moves them.
 	movesWhole bool
-	// hasDelay reports that a serving cluster has a failover delay, so that only watchers move its clients.
-	hasDelay      bool
+	// delay is the service's failover delay. With one, only watchers move its clients.
+	delay         time.Duration
 	hasPriorities bool
 	// isLocal reports that the fault is one of local servers.
 	isLocal bool
@@ -51,11 +52,11 @@ func (p *Plan) traits(result *Name) traits {
 		t.ejects = failures == nil || *failures > 0
 		t.toleratesErrors = x.Policy.Outliers().Tolerates != ""
 		t.hasPriorities = x.HasPriorities()
+		t.delay = x.FailoverDelay
 	}
 	for i := range p.uses {
 		u := &p.uses[i]
 		t.spills = t.spills && p.spills(u)
-		t.hasDelay = t.hasDelay || p.hasDelay(u)
 		isDirect := func(b serving.Backend) bool { return b.Direct }
 		if u.query.Port.Protocol != discovery.TCP || slices.ContainsFunc(u.now.Backends, isDirect) {
 			continue
@@ -126,12 +127,20 @@ func (u *use) movesWhole() bool {
 	})
 }
 
-// hasDelay reports whether a cluster that serves a use has a failover delay.
-func (p *Plan) hasDelay(u *use) bool {
-	x := p.world.Source.Exports(p.Target)
-	return x != nil && slices.ContainsFunc(x.All, func(e serving.Export) bool {
-		return e.Service.FailoverSettings().Delay > 0 && slices.Contains(u.lost, e.Candidate.Cluster)
-	})
+// delayOfLost returns the longest failover delay of the clusters that are assumed to fail. For lost Pods, only their own counts.
+func (p *Plan) delayOfLost() (longest time.Duration) {
+	for i := range p.uses {
+		for _, b := range p.uses[i].lostBackends() {
+			if b.Export != nil {
+				longest = max(longest, b.Export.Service.FailoverSettings().Delay)
+			}
+		}
+	}
+	return longest
+}
+
+func afterDelay(delay time.Duration) string {
+	return "after its isthmus.dev/failover-delay of " + delay.String()
 }
 
 // Forecast returns which faults the name survives, given the result of Judge. It omits those that its servers cannot have.
@@ -158,9 +167,9 @@ func (p *Plan) Forecast(result *Name) []Fault {
 	}
 
 	isMonitored := t.monitor != capability.Unmonitored
-	seesRefusals := t.inTunnel > 0 && !t.hasDelay
+	seesRefusals := t.inTunnel > 0 && t.delay == 0
 	seesCrash := isMonitored || seesRefusals
-	seesErrors := t.perRequest > 0 && t.ejects && !t.hasDelay
+	seesErrors := t.perRequest > 0 && t.ejects && t.delay == 0
 	limits := p.limits(t, seesErrors)
 	nodeRemedy := remedy.crash
 	if seesCrash {
@@ -224,8 +233,9 @@ func (p *Plan) limits(t traits, seesErrors bool) limits {
 	case !t.hasPods && t.isBehindGateway:
 		l.gone = "if that cluster checks its servers, or its gateway fails with them"
 	}
-	if t.hasDelay {
-		l.gone = "after its isthmus.dev/failover-delay"
+	ownDelay := p.delayOfLost()
+	if ownDelay > 0 {
+		l.gone = afterDelay(ownDelay)
 	}
 	switch {
 	case !t.hasPods:
@@ -235,7 +245,7 @@ func (p *Plan) limits(t traits, seesErrors bool) limits {
 	default:
 		l.node = "within 15 s, or 25 s if the leading watcher dies too"
 	}
-	if t.hasDelay && t.hasPods {
+	if ownDelay > 0 && t.hasPods {
 		l.node += ", plus that delay"
 	}
 
@@ -263,6 +273,11 @@ func (p *Plan) forecastPartition(t traits) Fault {
 	needsTunnel := t.inTunnel > 0 || p.Importer != nil && !t.ownPods
 	if needsTunnel && p.Installation.HasKubernetes() {
 		f.Note = "once a tunnel Pod runs"
+	}
+
+	isServedRemotely := func(u use) bool { return slices.ContainsFunc(u.lostBackends(), p.isRemote) }
+	if t.delay > 0 && slices.ContainsFunc(p.uses, isServedRemotely) {
+		f.Note = strings.TrimSuffix(afterDelay(t.delay)+", and "+f.Note, ", and ")
 	}
 	return f
 }

@@ -78,6 +78,9 @@ func (p *Plan) limitsOfChecks(u *use, b serving.Backend, cause pathhealth.Cause)
 		return limits
 	}
 
+	if x := p.world.Source.Exports(serving.Target{Service: b.Target.Service}); x != nil && x.FailoverDelay > 0 {
+		limits = append(limits, afterDelay(x.FailoverDelay))
+	}
 	isRemoteStandby := func(after serving.Backend) bool { return after.Serves() && p.isRemote(after) }
 	if slices.ContainsFunc(u.after.Backends, isRemoteStandby) { // a local one counts as passing
 		limits = append(limits, "once its standby passes a check: a fault that both share moves nothing")

@@ -30,7 +30,7 @@ func (p *Plan) remedies(t traits, keeper Keeper) remedies {
 	if t.hasPriorities {
 		r.spill = "traffic never spills to another isthmus.dev/priority: give the clusters the same number"
 	}
-	if t.hasDelay {
+	if t.delay > 0 {
 		const removeDelay = "isthmus.dev/failover-delay keeps the clients until no Pod is ready: remove it"
 		r = remedies{crash: r.crash, errors: removeDelay, apiServer: removeDelay, drain: r.drain, spill: removeDelay}
 	}

@@ -324,7 +324,7 @@ func TestForecastOfStatefulService(t *testing.T) {
 	require.Equal(t, "true if nearly all requests fail", notes()["errors"])
 
 	s.exports["west"].Failover = &discovery.Failover{Delay: time.Minute}
-	require.Equal(t, "true after its isthmus.dev/failover-delay", notes()["podsGone"])
+	require.Equal(t, "true after its isthmus.dev/failover-delay of 1m0s", notes()["podsGone"])
 	for _, code := range []string{"errors", "hang", "apiServer", "mostUnready"} {
 		require.Contains(t, notes()[code], "false isthmus.dev/failover-delay", code)
 	}
@@ -333,6 +333,19 @@ func TestForecastOfStatefulService(t *testing.T) {
 	s.exports["west"].Counts = nil
 	s.exports["west"].Failover.WaitUntil = 1
 	require.Equal(t, survival.Fails, s.check().Result, "its clients are not served while they wait")
+}
+
+func TestForecastCountsTheDelayOfARemotePrimary(t *testing.T) {
+	s := newShop().withoutNorth()
+	s.exports["east"].Failover = &discovery.Failover{Delay: time.Hour}
+	s.exports["west"].Failover = &discovery.Failover{Priority: 1, Delay: time.Minute}
+
+	notes := map[string]string{}
+	for _, f := range s.check().Faults {
+		notes[f.Code] = f.Note
+	}
+	require.Contains(t, notes["podsGone"], "failover-delay of 1h0m0s", "its own cluster has that clock")
+	require.Contains(t, notes["partition"], "failover-delay of 1m0s", "the shortest applies to failed checks")
 }
 
 func TestRoutesWithDifferentStandbys(t *testing.T) {

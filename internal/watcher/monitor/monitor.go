@@ -27,6 +27,9 @@ import (
 // gatewayScanInterval is how often Run scans the table for added or removed gateways.
 const gatewayScanInterval = time.Second
 
+// joinTime is for how long after the first remote cluster the others count as arriving with it. The replica waits as long for them.
+const joinTime = 30 * time.Second
+
 // suspendedAfter is the gap between two passes of Run from which the process counts as having been suspended.
 const suspendedAfter = gatewayScanInterval + wake.MaxPause + time.Second
 
@@ -41,6 +44,8 @@ type Replica interface {
 	// View and Gateways return what the agents have of the local cluster, and its virtual IPs. Both may be nil.
 	View() *discovery.Viewer
 	Gateways() *discovery.GatewayStates
+	// TellLeft sends IDs to NoteLeft of the other local watchers.
+	TellLeft(exports []uint64)
 }
 
 // Config is what a Monitor needs.
@@ -65,6 +70,7 @@ type Monitor struct {
 	table   *discovery.Table
 	replica Replica
 	log     *slog.Logger
+	left    *leftExports
 
 	// Only the goroutine of Run uses the rest. A time is zero until its event has happened.
 	usage          usage
@@ -77,8 +83,10 @@ type Monitor struct {
 	lastScan       time.Time       // when the prober last got the table
 	completeSince  time.Time       // when the checks of a complete table began
 	firstRemoteAt  time.Time       // when the prober first got a remote cluster
+	lastTold       time.Time       // when the other local watchers were last told what clients have left
 	sent           *probe.Snapshot // the results that the agents have
 	isFinal        bool            // the results are no longer preliminary
+	wasJoining     bool            // as the agents were told
 }
 
 // New returns a Monitor that does nothing before Run.
@@ -91,6 +99,7 @@ func New(c Config) (*Monitor, error) {
 		return nil, err
 	}
 
+	left := &leftExports{}
 	return &Monitor{
 		Prober:   prober,
 		Liveness: &liveness.Tracker{},
@@ -98,9 +107,10 @@ func New(c Config) (*Monitor, error) {
 		table:    c.Table,
 		replica:  c.Replica,
 		log:      c.Checks.Logger,
+		left:     left,
 		usage:    usage{routes: tunnel.Routes{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
 		peers:    peers{local: c.Cluster, members: c.Members, heard: c.Replica.Heard},
-		holds:    holds{keeper: hold.Keeper{Checks: prober}, table: c.Table, replica: c.Replica},
+		holds:    holds{keeper: hold.Keeper{Checks: prober, HasLeft: left.has}, table: c.Table, replica: c.Replica},
 	}, nil
 }
 
@@ -126,20 +136,21 @@ func (m *Monitor) Run(ctx context.Context) error {
 			m.scanTable(ctx, now)
 		}
 		m.sendResults(now)
+		m.tellSiblings(now)
 	}
 	resultsChanged := func() <-chan struct{} { return m.Prober.Snapshot().Outdated() }
 	return wake.OnChange(ctx, 0, gatewayScanInterval, pass, resultsChanged, m.tableChangedWhileJoining)
 }
 
-// isJoining reports whether the first remote clusters are still arriving. Their checks must not wait for the next
-// interval: without any result, agents answer with all unchecked addresses, and after the first result with none.
-func (m *Monitor) isJoining() bool {
+// awaitsFirstScans reports whether the first remote clusters are just arriving. Their checks must not wait for the next
+// interval: until an export has a result, agents answer with all its addresses, even one that no client reaches.
+func (m *Monitor) awaitsFirstScans() bool {
 	return m.firstRemoteAt.IsZero() || m.lastScan.Sub(m.firstRemoteAt) < gatewayScanInterval
 }
 
 // tableChangedWhileJoining returns nil once the watcher has joined, so that a busy table causes no further passes.
 func (m *Monitor) tableChangedWhileJoining() <-chan struct{} {
-	if !m.isJoining() {
+	if !m.awaitsFirstScans() {
 		return nil
 	}
 	return m.table.Changed()
@@ -180,7 +191,7 @@ func (m *Monitor) scanTable(ctx context.Context, now time.Time) {
 	isComplete := m.table.Complete() || now.Sub(m.startedAt) >= replica.GatewaysStay
 	isRemote := func(c *discovery.Cluster) bool { return c.Name != m.cluster }
 	hasRemote := slices.ContainsFunc(*m.table.Records(), isRemote)
-	isDue := now.Sub(m.lastScan) >= gatewayScanInterval || (hasRemote && m.isJoining())
+	isDue := now.Sub(m.lastScan) >= gatewayScanInterval || (hasRemote && m.awaitsFirstScans())
 	if isComplete && m.completeSince.IsZero() {
 		m.completeSince = now
 	} else if !isDue {
@@ -204,9 +215,30 @@ func (m *Monitor) sendResults(now time.Time) {
 	}
 
 	snapshot := m.Prober.Snapshot() // after Decided, so that final results have all verdicts
-	hasChanged := snapshot != m.sent || m.isFinal != wasFinal || m.holds.isAnyOpen()
-	if hasChanged && !m.lastScan.IsZero() {
-		m.sent = snapshot
-		m.replica.SetGateways(m.holds.addTo(snapshot, now), !m.isFinal)
+	if m.lastScan.IsZero() {
+		return
+	}
+
+	isJoining := m.firstRemoteAt.IsZero() || now.Sub(m.firstRemoteAt) < joinTime
+	if m.holds.isDue() || snapshot != m.sent || m.isFinal != wasFinal || isJoining != m.wasJoining {
+		m.sent, m.wasJoining = snapshot, isJoining
+		states := snapshot.States()
+		states.Joining = isJoining
+		m.holds.addTo(states, snapshot, now)
+		if !isJoining {
+			dropSuspects(states)
+		}
+		m.replica.SetGateways(states, !m.isFinal)
+	}
+}
+
+// dropSuspects spares the agents what they need only while clusters are joining. A port without a route stays a suspect for good.
+func dropSuspects(states *discovery.GatewayStates) {
+	for cluster, verdict := range states.Verdicts {
+		if len(verdict.Suspects) > 0 {
+			without := *verdict
+			without.Suspects = nil
+			states.Verdicts[cluster] = &without
+		}
 	}
 }

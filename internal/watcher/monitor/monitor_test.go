@@ -50,7 +50,11 @@ func (b *board) Ready() bool {
 
 func (b *board) Heard(string) (time.Time, bool) { return time.Now(), !b.hearsNothing }
 
-func (b *board) View() *discovery.Viewer { return &discovery.Viewer{Cluster: "west"} }
+var viewer = &discovery.Viewer{Cluster: "west"}
+
+func (b *board) View() *discovery.Viewer { return viewer }
+
+func (b *board) TellLeft([]uint64) {}
 
 func (b *board) Gateways() *discovery.GatewayStates {
 	states, _ := b.now()
@@ -234,6 +238,26 @@ func TestFirstRemoteClustersAreCheckedAtOnce(t *testing.T) {
 		table.Apply("north", north, discovery.Version{Epoch: 1})
 		time.Sleep(gatewayScanInterval / 4)
 		require.Equal(t, "up", said(gatewayState(b.board.Gateways(), "north", second)))
+	})
+}
+
+// TestSuspectsWhileJoining: agents use unchecked addresses after a start, but none whose first check has failed.
+func TestSuspectsWhileJoining(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t, "", nil)
+		noVerdict := func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, probe.ErrImpossible }
+		var err error
+		b.Monitor, err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: probe.Config{Logger: b.log, Dial: noVerdict}})
+		require.NoError(t, err)
+		b.live()
+
+		time.Sleep(joinTime / 2)
+		require.True(t, b.board.Gateways().Joining)
+		require.Len(t, b.board.Gateways().Verdicts["east"].Suspects, 2)
+
+		time.Sleep(joinTime)
+		require.False(t, b.board.Gateways().Joining)
+		require.Empty(t, b.board.Gateways().Verdicts["east"].Suspects)
 	})
 }
 

@@ -13,6 +13,7 @@
 //	rollout.go   Pods that move between nodes
 //	evidence.go  what a watcher could find out
 //	promises.go  by when an address must be out or back, and the limits of that
+//	delay.go     the promise of the failover delay
 //	oracle.go    what the answers must be
 //	shares.go    which part of the connections each cluster must get
 //	reports.go   what status, explain and the log must say
@@ -23,6 +24,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -102,6 +104,9 @@ type service struct {
 	isHeadless   bool
 	hasOneWriter bool // it has priorities or a failover delay
 	exports      []*export
+
+	delay     time.Duration
+	waitsFrom time.Time // when a wait may last have begun
 }
 
 func (s *service) key() discovery.Key {
@@ -157,6 +162,7 @@ func generate(seed uint64) *fleet {
 		f.services = append(f.services, s)
 	}
 	f.localWatchers = pick(f.random, 1, 1, 2)
+	f.addDelays(seed)
 	return f
 }
 
@@ -184,7 +190,9 @@ func (f *fleet) routing() (r locality.Routing) {
 
 func (f *fleet) addExports(s *service, kinds []pathKind) {
 	kind := pick(f.random, kinds...)
-	hasDelay := f.oneIn(10)
+	if f.oneIn(10) {
+		s.delay = endless // addDelays replaces it
+	}
 	for cluster := range f.clusters {
 		e := &export{service: s, cluster: cluster, kind: kind}
 		other := pick(f.random, kinds...)
@@ -204,10 +212,6 @@ func (f *fleet) addExports(s *service, kinds []pathKind) {
 		}
 		if f.rule == "weight" {
 			e.record.Weight = pick[uint32](f.random, 2, 3, 8)
-		}
-		if hasDelay {
-			e.record.Failover.Delay = discovery.MaxFailoverTime
-			s.hasOneWriter = true
 		}
 		s.exports = append(s.exports, e)
 	}

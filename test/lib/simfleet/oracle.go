@@ -22,9 +22,10 @@ type name struct {
 
 // memory is what the faults so far mean for the answers to a name.
 type memory struct {
-	mustBeOut map[netip.Addr]bool      // dead addresses whose deadline has passed
-	mayBeOut  map[netip.Addr]time.Time // until when an address may be missing that was dead, or that a limit let leave
-	hasLeft   map[*export]bool         // those of a single writer that were out while a standby worked
+	mustBeOut     map[netip.Addr]bool      // dead addresses whose deadline has passed
+	mayBeOut      map[netip.Addr]time.Time // until when an address may be missing that was dead, or that a limit let leave
+	hasLeft       map[*export]bool         // those of a single writer that were out while a standby worked
+	troubledSince map[*export]time.Time    // see noteTrouble
 	// mayHaveMoved reports that the selected export of a single writer has failed while a standby passed.
 	mayHaveMoved bool
 }
@@ -101,13 +102,28 @@ func (o *oracle) play(s step) {
 		o.requireSharesOfSurvivors()
 	}
 
-	if s.restarts {
-		o.hasRestarted = true
-		o.stopWatcher(o.leader())
-		o.watch(pick(o.random, time.Second, 40*time.Second), o.judge)
-		o.startWatcher(localCluster, 0)
-		o.watch(time.Minute+2*o.round, o.judge)
+	if len(s.faults) > 0 {
+		o.endWaits()
 	}
+	if s.restarts {
+		o.restartWatchers()
+	}
+}
+
+// restartWatchers stops the leader for a while. If there is a second local watcher, it follows as in a rollout.
+func (o *oracle) restartWatchers() {
+	o.hasRestarted = true
+	o.stopWatcher(o.leader())
+	o.watch(pick(o.random, time.Second, 40*time.Second), o.judge)
+	o.startWatcher(localCluster, 0)
+	if o.localWatchers == 1 { // limit: no watcher is left that knows of ended waits
+		o.beginWaitsAgain(false)
+	} else {
+		o.watch(2*time.Second, o.judge)
+		o.stopWatcher(o.watchers[len(o.clusters)].Load())
+		o.startWatcher(localCluster, 1)
+	}
+	o.watch(time.Minute+2*o.round, o.judge)
 }
 
 // change replaces the faults.
@@ -124,6 +140,7 @@ func (o *oracle) change(next faults) {
 		return
 	}
 	o.hasInterrupted = true
+	o.beginWaitsAgain(true)
 
 	// A fault that ends may have been the only evidence of another. So may silence, while heartbeats arrive.
 	hasEnded := len(next) <= len(earlier)
@@ -173,10 +190,7 @@ func (o *oracle) dueAt(e *export, addr netip.Addr) (_ time.Time, isEverDue bool)
 	if deadline == never {
 		return time.Time{}, false
 	}
-	if o.recoveredAt.After(o.changedAt) {
-		return o.recoveredAt.Add(deadline), true
-	}
-	return o.changedAt.Add(deadline), true
+	return slices.MaxFunc([]time.Time{o.changedAt, o.recoveredAt, e.waitsFrom}, time.Time.Compare).Add(deadline), true
 }
 
 // timeToSettle returns how long it takes until all promises of a step are due.
@@ -214,7 +228,10 @@ func (o *oracle) chooseNames(example *service) {
 
 		for _, a := range o.agents {
 			n := name{service: s, text: text, agent: a}
-			n.memory = &memory{mustBeOut: map[netip.Addr]bool{}, mayBeOut: map[netip.Addr]time.Time{}, hasLeft: map[*export]bool{}}
+			n.memory = &memory{
+				mustBeOut: map[netip.Addr]bool{}, mayBeOut: map[netip.Addr]time.Time{},
+				hasLeft: map[*export]bool{}, troubledSince: map[*export]time.Time{},
+			}
 			n.before = o.resolve(n)
 			require.NotEmpty(o.t, n.before, n.text)
 			o.names = append(o.names, n)
@@ -308,6 +325,7 @@ func (o *oracle) furtherRounds() time.Duration {
 // judgeSingleWriter requires that clients stay where they are unless that cluster has failed while a standby passed. So a fault
 // that all share moves nothing, and neither does its end.
 func (o *oracle) judgeSingleWriter(n name, got map[netip.Addr]bool) {
+	o.noteTrouble(n)
 	selected := clustersOf(n.before)
 	for _, e := range n.exports {
 		isFailing := o.losesFamily(e, true) || o.isDualStack && o.losesFamily(e, false)
@@ -315,13 +333,14 @@ func (o *oracle) judgeSingleWriter(n name, got map[netip.Addr]bool) {
 
 		// Limit: a fault of one IP family moves that family. A new watcher has not seen who failed first.
 		mayMove := hasStandby || o.isWorking(e) || o.hasRestarted
-		if selected[e.cluster] && isFailing && mayMove {
+		if selected[e.cluster] && isFailing && mayMove && n.hasWaited(e) {
 			n.mayHaveMoved = true
 		}
 	}
 	if !n.mayHaveMoved && !maps.Equal(clustersOf(got), selected) {
 		o.fail(n, got, "has moved from %s without a reason", format(n.before))
 	}
+	o.requireNoStandby(n)
 
 	// A primary that has left stays out until it works, even if its standby fails too.
 	for _, e := range n.exports {

@@ -27,6 +27,13 @@ func scale(d time.Duration, factor float64) time.Duration {
 // deadline returns by when a dead address must have left the answers, after the faults have changed.
 func (o *oracle) deadline(e *export, addr netip.Addr) time.Duration {
 	d := o.noticedWithin(e, addr)
+	if d != never && e.delay > 0 && o.losesFamily(e, addr.Is4()) {
+		if e.delay == endless {
+			return never
+		}
+		d += e.delay
+	}
+
 	isLossy := slices.ContainsFunc(o.faults(), func(f fault) bool { return f.effect == loses })
 	if d != never && e.hasOneWriter && isLossy {
 		return d + 3*interval // limit: a standby that loses packets needs longer to pass a check

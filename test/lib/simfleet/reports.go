@@ -225,14 +225,19 @@ func (o *oracle) requireReportsOfLimits() {
 	}
 }
 
-// requireOneLine is for a lost cluster. Names that only its heartbeats can move follow much later, with a line of their own.
+// requireOneLine is for a lost cluster. Names that only its heartbeats can move follow much later, with a line of their own, and so
+// do those with a failover delay.
 func (o *oracle) requireOneLine() {
 	time.Sleep(reportedWithin)
 	lost, log := "cluster="+o.clusters[victim].Name+" ", o.log.String()
 	require.LessOrEqual(o.t, strings.Count(log, "target is down"), 1, log)
 
 	lines := strings.Count(log, `names moved away from a cluster" `+lost)
-	require.LessOrEqual(o.t, lines, 2, log)
+	most := 2
+	if slices.ContainsFunc(o.services, func(s *service) bool { return s.delay > 0 }) {
+		most++
+	}
+	require.LessOrEqual(o.t, lines, most, log)
 	for _, n := range o.names {
 		isOfMembers := n.isHeadless && !strings.HasSuffix(n.text, ".global.")
 		if !isOfMembers && reachesVictim(n.before) && !reachesVictim(o.resolve(n)) {
@@ -259,6 +264,9 @@ func (o *oracle) breakLocalCluster() {
 
 	set(true)
 	time.Sleep(reportedWithin)
+	if o.lacksVirtualIPs.Load() {
+		o.requireNoStandbyAtAll()
+	}
 	o.requireTrueReports()
 
 	set(false)

@@ -208,6 +208,7 @@ func (s *simulation) startWatcher(cluster, number int) {
 			Cluster: record.Name, Network: record.Network, Locality: record.Locality, Routing: routing, IPFamilies: ipfamily.DualStack,
 		},
 		Passed: func(targets []uint64) { checks.Prober.Trust(targets) },
+		Left:   func(exports []uint64) { checks.NoteLeft(exports) },
 	})
 	require.NoError(s.t, err)
 	w.Attach(w)
