@@ -25,6 +25,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
@@ -262,6 +263,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 		im.plan.families = svc.Spec.IPFamilies
 	}
 	im.plan.needsEndpoints = routedsvc.IsComplete(svc)
+	im.plan.isBarred = im.plan.needsEndpoints && r.isBarred(svc, slices.ContainsFunc(existing, export.IsBackendCopy))
 	im.problem = cmp.Or(findStaleEndpoints(svc, existing), r.findDeadEndpoints(key, existing), im.problem)
 	im.warnings = append(r.findWarnings(svc), im.findHalfRouted(svc)...)
 

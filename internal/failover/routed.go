@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
+	"strconv"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -12,14 +14,17 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/model/slicecopy"
 )
 
 // A routed Service with the selector key has no endpoints but those that this package lists, so they must never be empty. Wherever the
 // tunnel does not serve it, its slices are copies of its backend's: the Service then works as it did before, without a failover.
+// Only a standby with a failover delay gets none.
 
 // findRoutingRefusal returns why the tunnel could not connect a routed Service's local clients to its local Pods, or the zero value.
 func (r *round) findRoutingRefusal(svc *corev1.Service) finding.Finding {
@@ -68,6 +73,45 @@ func findIgnoredValue(svc *corev1.Service) finding.Finding {
 	}
 	text := fmt.Sprintf("annotation %s: %.80q has no effect, because a routed Service imports itself", export.AnnotationImport, value)
 	return problem(finding.ImportInvalid, text, "remove it")
+}
+
+// isBarred reports whether a failover delay keeps the clients of a routed Service from its local Pods. hasCopies says that those have
+// the clients now. They then keep them until a cluster that outranks them is known to work.
+func (r *round) isBarred(svc *corev1.Service, hasCopies bool) bool {
+	key := discovery.MakeKey(svc.Namespace, svc.Name)
+	exported := r.Table.Service(r.Cluster, key)
+	priority := r.localPriority(svc, exported)
+
+	switch _, hasDelay := svc.Annotations[export.AnnotationFailoverDelay]; {
+	case priority == 0, hasCopies && !r.ips.Known():
+		return false
+	case exported == nil && !r.ips.Known() && hasDelay: // the watcher is starting, and may lack the primary's record too
+		return true
+	}
+
+	e := r.Table.Lookup(key)
+	return e != nil && slices.ContainsFunc(r.Decider.Candidates(e), func(c locality.Candidate) bool {
+		works := c.Health.Delay.Phase == pathhealth.Standing
+		return priority > c.PriorityLimit() && (works || !hasCopies)
+	})
+}
+
+// localPriority returns the rank of a routed Service among the exports. exported is its record, which may be missing.
+// A drained one comes after all others.
+func (r *round) localPriority(svc *corev1.Service, exported *discovery.Service) uint32 {
+	if exported == nil {
+		n, err := strconv.ParseUint(cmp.Or(strings.TrimSpace(svc.Annotations[export.AnnotationPriority]), "0"), 10, 16)
+		if err != nil {
+			return discovery.MaxPriority
+		}
+		return uint32(n)
+	}
+
+	isDrained := func(c *discovery.Cluster) bool { return c.Name == r.Cluster && c.Drained }
+	if exported.Drained || slices.ContainsFunc(*r.Table.Records(), isDrained) {
+		return discovery.MaxPriority + 1
+	}
+	return exported.FailoverSettings().Priority
 }
 
 // withBackendCopies completes the tunnel's slices of a routed Service. Either kind of endpoint goes only when the other is there.

@@ -30,6 +30,7 @@ type plan struct {
 	draining          bool // it had some within drainTime
 	// needsEndpoints reports that the Service is routed and selects no Pods, so that the backend's stand in for the tunnel.
 	needsEndpoints bool
+	isBarred       bool // a failover delay keeps the clients from the backend
 }
 
 // observation is what the existing slices of a Service say.
@@ -200,7 +201,7 @@ func (c *Controller) Slices(service discovery.Key) (objects []kube.Object, known
 	}
 	p, existing := &all[service].plan, c.Source.Slices(service)
 	wanted := p.tunnelSlices(service, observe(existing))
-	if p.needsEndpoints {
+	if p.needsEndpoints && !p.isBarred {
 		wanted = withBackendCopies(wanted, existing, c.Source.Backend(service).Slices)
 	}
 	for _, slice := range wanted {
