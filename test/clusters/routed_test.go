@@ -44,6 +44,7 @@ func TestRoutedServices(t *testing.T) {
 	t.Run("SelectorRemoved", s.testSelectorRemoved)
 	s.connect(t, "--context east", shortGrace)
 	t.Run("Redis", s.testRedis)
+	t.Run("PostgreSQL", s.testActivePostgreSQL)
 	t.Run("LastRemoteClusterLeaves", s.testLastRemoteClusterLeaves)
 	t.Run("HelmUninstall", s.testHelmUninstall)
 	t.Run("EmergencyExit", s.testEmergencyExit)
