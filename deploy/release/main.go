@@ -216,7 +216,8 @@ func (r *release) writeChart() error {
 	if err != nil {
 		return err
 	}
-	chart.Files = append(chart.Files, &common.File{Name: "README.md", Data: relativeLink.ReplaceAll(readme, []byte("]("+repoURL+"/blob/"+r.commit+"/deploy/$1"))})
+	readme = relativeLink.ReplaceAll(readme, []byte("]("+repoURL+"/blob/"+r.commit+"/deploy/$1"))
+	chart.Files = append(chart.Files, &common.File{Name: "README.md", Data: readme})
 	for _, file := range chart.Raw {
 		if file.Name == chartutil.ValuesfileName {
 			const local = "\n  repository: isthmus\n"

@@ -146,7 +146,8 @@ func requireChart(t *testing.T) {
 			require.NotContains(t, string(file.Data), "](../")
 		}
 	}
-	values, err := commonutil.ToRenderValues(chart, map[string]any{"clusterset": "prod", "cluster": "west"}, common.ReleaseOptions{Namespace: "isthmus"}, nil)
+	values, err := commonutil.ToRenderValues(chart, map[string]any{"clusterset": "prod", "cluster": "west"},
+		common.ReleaseOptions{Namespace: "isthmus"}, nil)
 	require.NoError(t, err)
 	objects, err := engine.Render(chart, values)
 	require.NoError(t, err)

@@ -60,7 +60,9 @@ func TestClientRulesAndSettings(t *testing.T) {
 func TestInvalidRulesDoNotFallBackToTheDefault(t *testing.T) {
 	got := export.Build(export.Input{Service: service(annotate(export.AnnotationClients, "west/*/api")), Opts: export.Options{AuditClients: "all"}})
 	require.Equal(t, export.ReasonNoClients, got.Reason)
-	require.Equal(t, []string{`annotation isthmus.dev/clients: "west/*/api" has * as its namespace: a service account belongs to one, so write a rule for each namespace`}, finding.Texts(got.Problems))
+	require.Equal(t,
+		[]string{`annotation isthmus.dev/clients: "west/*/api" has * as its namespace: a service account belongs to one, so write a rule for each namespace`},
+		finding.Texts(got.Problems))
 }
 
 func TestNarrowRuleWithPlaintextGatewayWarns(t *testing.T) {

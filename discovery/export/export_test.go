@@ -175,7 +175,8 @@ func TestAccess(t *testing.T) {
 			require.Contains(t, got.Access.String(), test.problem)
 			require.Equal(t, test.none, got.Access.String() != "")
 			warnings, _ := got.Findings(export.Declared(&test.in, &got))
-			require.Equal(t, test.none, strings.Contains(strings.Join(finding.Texts(warnings), "; "), "can't reach it"), "only what nobody reaches is a complaint")
+			require.Equal(t, test.none, strings.Contains(strings.Join(finding.Texts(warnings), "; "), "can't reach it"),
+				"only what nobody reaches is a complaint")
 		})
 	}
 }

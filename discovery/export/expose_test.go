@@ -175,7 +175,8 @@ func TestExpose(t *testing.T) {
 		got := export.Build(in)
 		require.Equal(t, second, names(got.Create))
 		require.Empty(t, got.Problems, "an alert fires for each")
-		require.Equal(t, []string{"Ingress production/web: address 10.96.0.9 refused: in Service CIDR 10.96.0.0/12"}, finding.Texts(got.Notes))
+		require.Equal(t, []string{"Ingress production/web: address 10.96.0.9 refused: in Service CIDR 10.96.0.0/12"},
+			finding.Texts(got.Notes))
 		create(t, &in, got.Create)
 		got = export.Build(in)
 		require.Len(t, got.Service.Gateways, 1)

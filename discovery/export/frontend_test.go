@@ -293,9 +293,11 @@ status: {conditions: `+test.conditions+`}
 			require.Equal(t, test.want, got.Service.Ports[0].Gateway)
 
 			gw = nil
-			require.Equal(t, []string{"HTTPRoute production/user: Gateway infra/edge does not exist"}, finding.Texts(export.Build(in).Problems))
+			require.Equal(t, []string{"HTTPRoute production/user: Gateway infra/edge does not exist"},
+				finding.Texts(export.Build(in).Problems))
 			set = nil
-			require.Equal(t, []string{"HTTPRoute production/user: ListenerSet infra/edge does not exist"}, finding.Texts(export.Build(in).Problems))
+			require.Equal(t, []string{"HTTPRoute production/user: ListenerSet infra/edge does not exist"},
+				finding.Texts(export.Build(in).Problems))
 		})
 	}
 }
@@ -365,7 +367,8 @@ func TestIngressHosts(t *testing.T) {
 	t.Run("the annotation without an Ingress", func(t *testing.T) {
 		got := export.Build(export.Input{Service: service(annotate(export.AnnotationGateway, "ingress"), loadBalancer(point("192.0.2.9", "")))})
 		require.Len(t, got.Service.Gateways, 1)
-		require.Equal(t, []string{"annotation isthmus.dev/gateway: no Ingress or route with an address points to the Service"}, finding.Texts(got.Problems))
+		require.Equal(t, []string{"annotation isthmus.dev/gateway: no Ingress or route with an address points to the Service"},
+			finding.Texts(got.Problems))
 	})
 }
 

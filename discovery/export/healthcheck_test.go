@@ -167,7 +167,8 @@ func TestCheckedAddresses(t *testing.T) {
 	got, at := in(false)
 	require.Equal(t, []string{"10.1.0.1:80", "[fd00::1]:80"}, at)
 	require.Len(t, got.Problems, 7)
-	require.Contains(t, finding.Texts(got.Problems), "annotation isthmus.dev/check: endpoint 169.254.169.254 is not checked: loopback, link-local and metadata addresses are not allowed")
+	require.Contains(t, finding.Texts(got.Problems),
+		"annotation isthmus.dev/check: endpoint 169.254.169.254 is not checked: loopback, link-local and metadata addresses are not allowed")
 	require.EqualValues(t, 5, got.Service.Total())
 	_, at = in(true)
 	require.Equal(t, []string{"10.1.0.1:80", "127.0.0.1:80", "[::1]:80", "[fd00::1]:80"}, at)

@@ -64,7 +64,10 @@ func TestFrontendLimit(t *testing.T) {
 		Service: service(), Routes: routes, Ingresses: ingresses, Gateway: func(export.Object) *export.Gateway { return gw },
 	})
 	require.Len(t, got.Service.Gateways, 2)
-	require.Equal(t, []string{"only the first 256 Ingresses that point to it are considered", "only the first 256 routes that point to it are considered"}, finding.Texts(got.Notes))
+	require.Equal(t, []string{
+		"only the first 256 Ingresses that point to it are considered",
+		"only the first 256 routes that point to it are considered",
+	}, finding.Texts(got.Notes))
 }
 
 // TestFrontendLimitIgnoresUnrelatedRoutes: anybody can name a Service of another namespace;
@@ -80,7 +83,9 @@ func TestFrontendLimitIgnoresUnrelatedRoutes(t *testing.T) {
 	in := export.Input{Service: service(), Routes: routes, Gateway: func(export.Object) *export.Gateway { return gw }}
 	got := export.Build(in)
 	require.Empty(t, got.Service.Gateways)
-	require.Equal(t, []string{"HTTPRoute attacker/r100 is in another namespace, and its controller does not allow the reference: add a ReferenceGrant to production"}, finding.Texts(got.Problems))
+	require.Equal(t,
+		[]string{"HTTPRoute attacker/r100 is in another namespace, and its controller does not allow the reference: add a ReferenceGrant to production"},
+		finding.Texts(got.Problems))
 	require.False(t, got.Awaits, "nor do they hold what the owner takes away")
 
 	parent := &routes[0].Status.Parents[0]

@@ -159,8 +159,9 @@ spec:
   endpoints: [{address: user-service.production.svc.cluster.local}]
 `)
 	got := buildEntry(export.Options{}, nil, e)
-	require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), `user-service.production.svc.cluster.local is a Service: remove the ServiceEntry, and give that Service the annotation `+
-		`isthmus.dev/export: "true" and isthmus.dev/aliases: users.api.example.com`)
+	require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "),
+		`user-service.production.svc.cluster.local is a Service: remove the ServiceEntry, and give that Service the annotation `+
+			`isthmus.dev/export: "true" and isthmus.dev/aliases: users.api.example.com`)
 }
 
 func TestOutlierDetection(t *testing.T) {

@@ -235,7 +235,8 @@ func TestServiceEntry(t *testing.T) {
 			} else {
 				require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), test.problem)
 			}
-			require.Equal(t, test.workloads != nil && got.Service != nil, strings.Contains(strings.Join(finding.Texts(got.Notes), "; "), "WorkloadEntries only"), "there may be Pods, too")
+			require.Equal(t, test.workloads != nil && got.Service != nil,
+				strings.Contains(strings.Join(finding.Texts(got.Notes), "; "), "WorkloadEntries only"), "there may be Pods, too")
 			if got.Service != nil {
 				require.Equal(t, discovery.KindExternal, got.Service.Kind)
 				require.Equal(t, created.Unix(), got.Service.ExportedAt)

@@ -18,7 +18,8 @@ func TestDestinationRules(t *testing.T) {
 		problems := map[string][]string{}
 		f := feed(t, nil, func(cfg *kube.Config) {
 			cfg.Listener = listener{
-				func(f kube.Finding) { problems[f.Kind+" "+f.Object.String()] = finding.Texts(f.Findings) }, func(rules []export.RoutingRule) { told = append(told, rules) },
+				func(f kube.Finding) { problems[f.Kind+" "+f.Object.String()] = finding.Texts(f.Findings) },
+				func(rules []export.RoutingRule) { told = append(told, rules) },
 			}
 		})
 		rule := func(host, weight string) {

@@ -43,14 +43,20 @@ func TestEligibility(t *testing.T) {
 			want:       []outcome{out(ReasonDown), in(ReasonPanic)},
 		},
 		{
-			name:       "a cluster that is down comes before one that is also silent",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Silent}, {Cluster: "far", Gateway: GatewayDown}},
-			want:       []outcome{out(ReasonDownSilent), in(ReasonPanic)},
+			name: "a cluster that is down comes before one that is also silent",
+			candidates: []Candidate{
+				{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Silent},
+				{Cluster: "far", Gateway: GatewayDown},
+			},
+			want: []outcome{out(ReasonDownSilent), in(ReasonPanic)},
 		},
 		{
-			name:       "a cluster that is down and silent is the last resort",
-			candidates: []Candidate{{Cluster: "local", Ready: 0, Total: 2}, {Cluster: "far", Gateway: GatewayDown, Freshness: liveness.Silent}},
-			want:       []outcome{out(ReasonNoReady), in(ReasonLastResort)},
+			name: "a cluster that is down and silent is the last resort",
+			candidates: []Candidate{
+				{Cluster: "local", Ready: 0, Total: 2},
+				{Cluster: "far", Gateway: GatewayDown, Freshness: liveness.Silent},
+			},
+			want: []outcome{out(ReasonNoReady), in(ReasonLastResort)},
 		},
 		{
 			name: "an unusable cluster gets no answers, even if no other is left",
@@ -141,9 +147,12 @@ func TestEligibility(t *testing.T) {
 			want: []outcome{in(ReasonChosen), in(ReasonChosen), in(ReasonChosen)},
 		},
 		{
-			name:       "a cluster that is down during a cut-off does not count as silent",
-			candidates: []Candidate{{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Frozen}, {Cluster: "far", Gateway: GatewayDown}},
-			want:       []outcome{in(ReasonPanic), standby(ReasonStandby)},
+			name: "a cluster that is down during a cut-off does not count as silent",
+			candidates: []Candidate{
+				{Cluster: "zone", Gateway: GatewayDown, Freshness: liveness.Frozen},
+				{Cluster: "far", Gateway: GatewayDown},
+			},
+			want: []outcome{in(ReasonPanic), standby(ReasonStandby)},
 		},
 
 		// An operator's drain, which is Candidate.Spare.
@@ -294,9 +303,12 @@ func TestEligibility(t *testing.T) {
 			want:       []outcome{standby(ReasonStandby), in(ReasonChosen)},
 		},
 		{
-			name:       "a silent cluster keeps its tier if its Health says so",
-			candidates: []Candidate{{Cluster: "zone", Freshness: liveness.Silent, Health: pathhealth.Health{KeepsTier: true}}, {Cluster: "region"}},
-			want:       []outcome{in(ReasonChosen), standby(ReasonStandby)},
+			name: "a silent cluster keeps its tier if its Health says so",
+			candidates: []Candidate{
+				{Cluster: "zone", Freshness: liveness.Silent, Health: pathhealth.Health{KeepsTier: true}},
+				{Cluster: "region"},
+			},
+			want: []outcome{in(ReasonChosen), standby(ReasonStandby)},
 		},
 		{
 			name:       "a silent cluster keeps its tier while the local one is cut off",

@@ -81,10 +81,11 @@ func need(from discovery.Viewer, c locality.Candidate) int {
 	if c.Reach != locality.ByGateway {
 		gateway = locality.GatewayUp
 	}
+	isRemote := from.Cluster == "" || c.Cluster != from.Cluster
 	switch {
 	case !lives(c):
 		return 6
-	case gateway == locality.GatewayDown && c.Freshness == liveness.Silent && (from.Cluster == "" || c.Cluster != from.Cluster):
+	case gateway == locality.GatewayDown && c.Freshness == liveness.Silent && isRemote:
 		return 5
 	case gateway == locality.GatewayDown:
 		return 4

@@ -151,7 +151,8 @@ func TestOfBounds(t *testing.T) {
 		services = append(services, service(fmt.Sprint("s", i), append(tcp(80, 30100+i), tcp(81, 30000+i)...), static(0, "198.51.100.1")))
 		want = append(want, fmt.Sprintf("evil 198.51.100.1:%d 1", 30100+i))
 	}
-	require.Equal(t, want, lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")))
+	require.Equal(t, want,
+		lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("evil"): services}), "west")))
 
 	second := map[uint16]bool{}
 	for _, target := range probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{cluster("east"): services[:2]}), "west") {
@@ -267,7 +268,8 @@ func TestTunnelsAreChecked(t *testing.T) {
 	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.GatewayTargets(all, "west")))
 	require.Empty(t, probe.GatewayTargets(all, "east"))
 	db.Ports = []discovery.Port{{Protocol: discovery.UDP, Port: 53}}
-	require.Equal(t, []string{"east 192.0.2.1:7947 2"}, lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{east: {db}}), "west")))
+	require.Equal(t, []string{"east 192.0.2.1:7947 2"},
+		lines(probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{east: {db}}), "west")))
 	db.Counts = nil
 	plain := service("plain", tcp(80, 0))
 	require.Empty(t, probe.GatewayTargets(table(map[*discovery.Cluster][]*discovery.Service{east: {db, plain}}), "west"))

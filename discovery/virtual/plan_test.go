@@ -202,7 +202,8 @@ east-ipv4 80-tcp:TCP/30080 192.0.2.1`},
 
 // TestAppProtocol: without it, Istio's sidecars wait for the client's first bytes.
 func TestAppProtocol(t *testing.T) {
-	svc, _ := plan(t, clusters{"east": exported(1, "192.0.2.1", http, dns)}, locality.Rules{}, &discovery.GatewayStates{}).Render("isthmus", nil)
+	svc, _ := plan(t, clusters{"east": exported(1, "192.0.2.1", http, dns)}, locality.Rules{}, &discovery.GatewayStates{}).Render("isthmus",
+		nil)
 	require.Nil(t, svc.Spec.Ports[0].AppProtocol, "UDP")
 	require.Equal(t, new("tcp"), svc.Spec.Ports[1].AppProtocol)
 }

@@ -29,7 +29,8 @@ func TestGatewayAddressForms(t *testing.T) {
 	g := gatewayOf("east", true)
 	require.True(t, gatewayState(g, "east", gatewayAt("192.0.2.1:443")).Up)
 	require.True(t, gatewayState(g, "east", gatewayAt("[::ffff:192.0.2.1]:443")).Up, "an IPv4 address in IPv6")
-	require.True(t, gatewayState(g, "east", discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:443")}).Up, "TCP is the default")
+	require.True(t, gatewayState(g, "east", discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:443")}).Up,
+		"TCP is the default")
 	require.Zero(t, gatewayState(g, "east", gatewayAt("192.0.2.1:80")))
 	require.Zero(t, gatewayState(g, "west", gatewayAt("192.0.2.1:443")))
 	require.Zero(t, gatewayState((*discovery.GatewayStates)(nil), "east", gatewayAt("192.0.2.1:443")))

@@ -89,7 +89,9 @@ func TestCopiesThatTheDelayAllows(t *testing.T) {
 		"the primary is drained": {time.Hour, func(w *west) {
 			w.export("east", "shop", "orders", 1, ranked(0, time.Hour), func(s *discovery.Service) { s.Drained = true })
 		}},
-		"the primary has no Pod, and its wait is over": {time.Hour, func(w *west) { w.export("east", "shop", "orders", 0, ranked(0, time.Hour)) }},
+		"the primary has no Pod, and its wait is over": {time.Hour, func(w *west) {
+			w.export("east", "shop", "orders", 0, ranked(0, time.Hour))
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRoutedStandby(t, tt.delay, func(t *testing.T, w *west) {
@@ -104,7 +106,8 @@ func TestCopiesThatTheDelayAllows(t *testing.T) {
 func TestStandbyThatHasTakenOverKeepsItsCopies(t *testing.T) {
 	inRoutedStandby(t, time.Hour, func(t *testing.T, w *west) {
 		w.failChecks()
-		w.verdicts = map[string]*pathhealth.ClusterVerdict{"east": {Waits: map[string]pathhealth.Wait{"orders.shop": {State: pathhealth.Over}}}}
+		ended := map[string]pathhealth.Wait{"orders.shop": {State: pathhealth.Over}}
+		w.verdicts = map[string]*pathhealth.ClusterVerdict{"east": {Waits: ended}}
 		w.settle()
 		w.loseTunnel()
 		require.Equal(t, backendPods, w.settleWithoutGap(t))

@@ -44,7 +44,8 @@ A   west.web.shop.global.                 10.1.0.1`
 	w.check("east 192.0.2.2:443 down")
 	w.setWait(pathhealth.Wait{Until: 3723})
 	s.dig(atPrimary)
-	require.Regexp(t, "clients wait for isthmus.dev/failover-delay until 01:02:03 UTC; .*failover-delay=1s", s.answer("_why.web.shop.global TXT"))
+	require.Regexp(t, "clients wait for isthmus.dev/failover-delay until 01:02:03 UTC; .*failover-delay=1s",
+		s.answer("_why.web.shop.global TXT"))
 
 	w.setWait(pathhealth.Wait{State: pathhealth.Over})
 	require.Equal(t, "10.1.0.1", s.answer("web.shop.global A"))

@@ -15,6 +15,8 @@ import (
 // ledger is a PostgreSQL server in each cluster, with west active. Beside each runs a client that inserts rows through the routed name.
 type ledger struct{ shop }
 
+const startWriting, stopWriting = "touch /data/write", "rm /data/write; sleep 1"
+
 // testActivePostgreSQL follows "Make one cluster active" in docs/stateful-services.md.
 func (s shop) testActivePostgreSQL(t *testing.T) {
 	l, programs := ledger{s}, need.Path(t, postgresEnv, "postgresql")
@@ -23,13 +25,14 @@ func (s shop) testActivePostgreSQL(t *testing.T) {
 		t.Cleanup(func() { c.kubectl(t, "-n shop delete statefulset/ledger service/ledger --wait=false") })
 		c.awaitRollout(t, "shop", "statefulset/ledger")
 		l.sql(t, c, "create table writes (id text)")
-		c.kubectl(t, fmt.Sprintf("-n shop annotate service ledger isthmus.dev/priority=%d isthmus.dev/failover-delay=10m isthmus.dev/close-after=2s", i))
+		c.kubectl(t, "-n shop annotate service ledger isthmus.dev/failover-delay=10m isthmus.dev/close-after=2s")
+		c.kubectl(t, fmt.Sprint("-n shop annotate service ledger isthmus.dev/priority=", i))
 		s.run(t, "failover enable ledger.shop --routed --context "+c.name)
 	}
 	awaitOutput(t, "west", func() (string, error) {
 		return s.east.shell("", "kubectl -n shop exec ledger-0 -- psql -h ledger -U app postgres -Atc 'show cluster_name'", "")
 	})
-	l.setWriting(t, true)
+	l.inEachPod(t, startWriting)
 	l.awaitWriters(t, s.west, "east west")
 
 	t.Run("Partition", l.testPartition)
@@ -57,14 +60,12 @@ func (l ledger) testPartition(t *testing.T) {
 
 // testPlannedMove makes east a replica, and then follows "Switch clusters by hand" while both clients write.
 func (l ledger) testPlannedMove(t *testing.T) {
-	l.setWriting(t, false)
+	l.inEachPod(t, stopWriting)
 	l.inPod(t, l.east, "touch /data/stop; pg_ctl stop -D /data/db -m fast; rm -r /data/db; "+
 		"pg_basebackup -h ledger -U app -D /data/db --write-recovery-conf --checkpoint=fast --no-sync; rm /data/stop")
 	awaitOutput(t, "streaming", func() (string, error) { return l.sql(t, l.west, "select state from pg_stat_replication"), nil })
-	for _, c := range l.clusters {
-		l.inPod(t, c, "rm -f /data/acknowledged")
-	}
-	l.setWriting(t, true)
+	l.inEachPod(t, "rm /data/acknowledged")
+	l.inEachPod(t, startWriting)
 	l.awaitWriters(t, l.west, "east west")
 
 	l.inPod(t, l.west, "touch /data/stop; pg_ctl stop -D /data/db -m fast")
@@ -72,7 +73,7 @@ func (l ledger) testPlannedMove(t *testing.T) {
 	l.west.kubectl(t, "-n shop annotate service ledger isthmus.dev/weight=0")
 	l.awaitWriters(t, l.east, "east west")
 
-	l.setWriting(t, false)
+	l.inEachPod(t, stopWriting)
 	var acknowledged []string
 	for _, c := range l.clusters {
 		acknowledged = append(acknowledged, strings.Fields(l.inPod(t, c, "cat /data/acknowledged"))...)
@@ -92,9 +93,10 @@ func (l ledger) sql(t *testing.T, c *cluster, query string) string {
 	return l.inPod(t, c, "psql -h 127.0.0.1 -U app postgres -Atc '"+query+"'")
 }
 
-func (l ledger) setWriting(t *testing.T, isOn bool) {
+func (l ledger) inEachPod(t *testing.T, script string) {
+	t.Helper()
 	for _, c := range l.clusters {
-		l.inPod(t, c, map[bool]string{true: "touch /data/write", false: "rm /data/write; sleep 1"}[isOn])
+		l.inPod(t, c, script)
 	}
 }
 

@@ -138,7 +138,8 @@ func TestConnect(t *testing.T) {
 	invitation := filepath.Join(f.dir, "partner.yaml")
 	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner")), 0o600))
 	partner := *o
-	partner.root, partner.program = t.TempDir(), testcluster.Previous(t).Binary()
+	partner.root = t.TempDir()
+	partner.program = testcluster.Previous(t).Binary()
 	released := o.load(t, "rig.local/isthmus:released", partner.program)
 	partner.run(t, "connect --context north --invitation "+invitation+" --image "+released)
 	north.awaitCurl(t, "http://web.demo.global", "Name: east")

@@ -91,7 +91,8 @@ func HandOver(ctx context.Context, o Options, do func(replica.Retirement) error)
 		return nil
 	})
 	if errors.Is(failed, replica.ErrUnknownCluster) {
-		return fmt.Errorf("the watcher in %s knows no cluster that has the name %s: check `isthmus status --context %[1]s`", c.Context, c.Name)
+		return fmt.Errorf("the watcher in %s knows no cluster that has the name %s: check `isthmus status --context %[1]s`",
+			c.Context, c.Name)
 	}
 	return cmp.Or(failed, kubeclient.AddRemedy(err))
 }

@@ -15,6 +15,7 @@ func TestIdleBackendNeedsAllClusters(t *testing.T) {
 	}
 
 	require.Empty(t, lacksBeside(*local))
-	require.Equal(t, "admin", lacksBeside(discovery.Host{Unready: "admin"}), "a cluster that does not list its empty backends must not lose its visitors")
+	require.Equal(t, "admin", lacksBeside(discovery.Host{Unready: "admin"}),
+		"a cluster that does not list its empty backends must not lose its visitors")
 	require.Equal(t, "admin", lacksBeside(discovery.Host{Unready: "admin", EmptyBackends: local.EmptyBackends, IsForwarded: true}))
 }

@@ -72,8 +72,9 @@ func (c *clock) observe(p *prover, e export) {
 // advance sets c.wait for an export that fails. hasLeft reports whether another watcher has ended a wait in the given state.
 func (c *clock) advance(p *prover, e export, failure severity, delay time.Duration, hasLeft func(pathhealth.WaitState) bool) {
 	port, isInferred := p.findFailure(e)
-	isKnownToHaveWorked := port == nil || port.HasEverPassed || failure == total && c.hasPassed
-	isSinceStart := !c.hasHadRoute || !isKnownToHaveWorked
+	hasNeverPassed := port != nil && !port.HasEverPassed
+	hasPassedElsewhere := failure == total && c.hasPassed // such as at an earlier address
+	isSinceStart := !c.hasHadRoute || hasNeverPassed && !hasPassedElsewhere
 
 	if failure > max(c.waited, c.worst) {
 		c.worst, c.since = failure, p.now

@@ -64,17 +64,33 @@ func TestDelayOfPrimary(t *testing.T) {
 		{"no watcher has timed its failure", export{service: primary, checks: checkFails}, nil, phase(pathhealth.AwaitsRecovery, 0), true},
 		{"it has no route", export{service: noRoute}, nil, phase(pathhealth.AwaitsRecovery, 0), false},
 		{"the wait is over", export{service: primary, checks: checkFails, verdict: over}, nil, pathhealth.Delay{}, false},
-		{"it is over for a port", export{service: primary, verdict: waits(pathhealth.Wait{State: pathhealth.OverForPorts})}, nil, standing, false},
+		{
+			"it is over for a port",
+			export{service: primary, verdict: waits(pathhealth.Wait{State: pathhealth.OverForPorts})},
+			nil, standing,
+			false,
+		},
 		{"only its watcher ends a wait", export{service: primary, checks: checkFails, verdict: running}, at(99), recovery, true},
 		{"an inherited one runs", export{service: primary, checks: checkFails, verdict: inherited}, at(49), recovery, true},
-		{"an inherited one ends by the clock", export{service: primary, checks: checkFails, verdict: inherited}, at(50), pathhealth.Delay{}, false},
+		{
+			"an inherited one ends by the clock",
+			export{service: primary, checks: checkFails, verdict: inherited},
+			at(50),
+			pathhealth.Delay{},
+			false,
+		},
 		{
 			"an inherited one that is over for a port stays so",
-			export{service: primary, verdict: waits(pathhealth.Wait{State: pathhealth.OverForPorts, IsInherited: true})}, at(50), standing, false,
+			export{service: primary, verdict: waits(pathhealth.Wait{State: pathhealth.OverForPorts, IsInherited: true})},
+			at(50), standing,
+			false,
 		},
 		{
 			"a watcher of c04442a2 would never end it",
-			export{service: primary, checks: checkFails, verdict: pathhealth.ClusterVerdict{IgnoresDelays: true}}, nil, pathhealth.Delay{}, false,
+			export{service: primary, checks: checkFails, verdict: pathhealth.ClusterVerdict{IgnoresDelays: true}},
+			nil,
+			pathhealth.Delay{},
+			false,
 		},
 		{"the waits of clients elsewhere are unknown", export{service: noRoute}, clientsInNorth, pathhealth.Delay{}, false},
 		{"no Pod is ready", export{service: podsUntil(70)}, nil, phase(pathhealth.AwaitsPods, 70), false},
@@ -152,8 +168,18 @@ func TestStartTakesOutNoWorkingCluster(t *testing.T) {
 	}{
 		{"an unchecked cluster is usable", export{service: two}, true, locality.GatewayUnknown, addrs("192.0.2.1", "192.0.2.2")},
 		{"not so later", export{service: two}, false, locality.GatewayUnchecked, addrs("192.0.2.1", "192.0.2.2")},
-		{"an address that has failed once is not", export{service: two, verdict: suspect}, true, locality.GatewayUnknown, addrs("192.0.2.2")},
-		{"one that has passed is preferred", export{service: two, checks: checks{"192.0.2.1:80": passes}}, true, locality.GatewayUp, addrs("192.0.2.1")},
+		{
+			"an address that has failed once is not",
+			export{service: two, verdict: suspect},
+			true, locality.GatewayUnknown,
+			addrs("192.0.2.2"),
+		},
+		{
+			"one that has passed is preferred",
+			export{service: two, checks: checks{"192.0.2.1:80": passes}},
+			true, locality.GatewayUp,
+			addrs("192.0.2.1"),
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(tt.east, export{cluster: discovery.Cluster{Name: "south"}, service: two, checks: checks{"192.0.2.1:80": passes}})

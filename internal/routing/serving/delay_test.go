@@ -64,7 +64,8 @@ func TestBarredStandbys(t *testing.T) {
 		require.Equal(t, serving.NoPort, obstacles["south"])
 	}
 
-	require.Equal(t, "north", clustersTried(s.world().Rank(serving.Query{Name: listener, Port: tcp80, Without: []string{"east"}})), "in a forecast")
+	require.Equal(t, "north", clustersTried(s.world().Rank(serving.Query{Name: listener, Port: tcp80, Without: []string{"east"}})),
+		"in a forecast")
 
 	s.exports[1].priority = 0
 	require.Equal(t, "north", clustersTried(s.world().Rank(serving.Query{Name: listener, Port: tcp80})), "an equal is no standby")

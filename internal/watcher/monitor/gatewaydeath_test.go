@@ -517,7 +517,8 @@ func TestOnlyWatcherRestarts(t *testing.T) {
 	wait.Within(t, generous, func(try wait.Try) { require.False(try, s.Stale()) })
 	held := s.Gateways()
 	wait.Within(t, generous, func(try wait.Try) {
-		require.True(try, gatewayState(west.Gateways(), "east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
+		require.True(try,
+			gatewayState(west.Gateways(), "east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
 	})
 	door.open()
 	until(t, time.Now(), []*replica.Subscriber{s}, down, "up")

@@ -108,7 +108,9 @@ func (h *holds) update(in inputs, now time.Time) {
 	default:
 		return
 	}
-	h.held, h.waits, h.left = h.keeper.Held(), h.keeper.Waits(), h.keeper.Left()
+	h.held = h.keeper.Held()
+	h.waits = h.keeper.Waits()
+	h.left = h.keeper.Left()
 }
 
 // viewOf returns what the agents would make of the results without any holds.

@@ -172,7 +172,8 @@ func (b *bench) live() (stop func()) {
 
 // stateOf is what agents do with an address at port 443.
 func stateOf(states *discovery.GatewayStates, addr string) string {
-	return said(gatewayState(states, "east", discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(addr), 443), Check: discovery.CheckTCP}))
+	return said(gatewayState(states, "east",
+		discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(addr), 443), Check: discovery.CheckTCP}))
 }
 
 func said(s discovery.GatewayState) string {
@@ -247,7 +248,8 @@ func TestSuspectsWhileJoining(t *testing.T) {
 		b := newBench(t, "", nil)
 		noVerdict := func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, probe.ErrImpossible }
 		var err error
-		b.Monitor, err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: probe.Config{Logger: b.log, Dial: noVerdict}})
+		b.Monitor,
+			err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: probe.Config{Logger: b.log, Dial: noVerdict}})
 		require.NoError(t, err)
 		b.live()
 

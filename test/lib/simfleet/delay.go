@@ -79,7 +79,8 @@ func (o *oracle) requireNoStandby(n name) {
 		for _, record := range recorder.Msg.Answer {
 			cluster, service, _ := strings.Cut(record.(*dns.SRV).Target, ".")
 			if service == string(n.key())+".global." {
-				require.Equal(o.t, primary, cluster, "%s after %v began, in the SRV records of %s", time.Since(o.changedAt), o.faults(), n.key())
+				require.Equal(o.t, primary, cluster, "%s after %v began, in the SRV records of %s", time.Since(o.changedAt), o.faults(),
+					n.key())
 			}
 		}
 	}
@@ -88,7 +89,8 @@ func (o *oracle) requireNoStandby(n name) {
 		target := serving.Target{Service: n.key(), WithLocal: isRouted}
 		ranking := serving.World{Source: n.agent.tunnel}.Rank(serving.Query{Name: serving.Name{Target: target}})
 		for b := range ranking.InOrder(netip.Addr{}) {
-			require.Equal(o.t, primary, b.Cluster, "%s after %v began, the tunnel tries it for %+v", time.Since(o.changedAt), o.faults(), target)
+			require.Equal(o.t, primary, b.Cluster, "%s after %v began, the tunnel tries it for %+v", time.Since(o.changedAt), o.faults(),
+				target)
 		}
 	}
 }
@@ -136,7 +138,8 @@ func (o *oracle) endWaits() {
 		shortened.Failover.Delay = time.Second
 		local.record = &shortened
 		update.Services = append(update.Services, local.record)
-		n.delay, n.waitsFrom = time.Second, time.Now()
+		n.delay = time.Second
+		n.waitsFrom = time.Now()
 	}
 
 	if len(update.Services) > 0 {

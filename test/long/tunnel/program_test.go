@@ -78,7 +78,10 @@ func run(text string) error {
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	relays := newRelays(id, log)
-	config := proxy.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Handover: r.Handover, Grace: r.Grace, Logger: log}
+	config := proxy.Config{
+		Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Handover: r.Handover, Grace: r.Grace,
+		Logger: log,
+	}
 	if err := r.addIdentity(&config); err != nil {
 		return err
 	}

@@ -45,7 +45,8 @@ func files(t *testing.T, fit func(name string) bool) []string {
 		// Skip build output, downloads, the demo's files and the fixtures of stored data.
 		name := entry.Name()
 		isSkipped := slices.Contains([]string{"bin", "build", "isthmus-demo", "node_modules", "stored"}, name)
-		if entry.IsDir() && (isSkipped || len(name) > 2 && name[0] == '.') {
+		isHidden := len(name) > 2 && name[0] == '.'
+		if entry.IsDir() && (isSkipped || isHidden) {
 			return fs.SkipDir
 		}
 		if !entry.IsDir() && fit(name) {

@@ -51,7 +51,9 @@ func (s *Service) SetGateways(g *discovery.GatewayStates, preliminary bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	states := &discovery.GatewayStates{Clusters: g.Clusters, Hosts: g.Hosts, Verdicts: g.Verdicts, Preliminary: preliminary, Joining: g.Joining}
+	states := &discovery.GatewayStates{
+		Clusters: g.Clusters, Hosts: g.Hosts, Verdicts: g.Verdicts, Preliminary: preliminary, Joining: g.Joining,
+	}
 	before := s.gateways.Load()
 	if before != nil {
 		states.Virtual, states.Ports = before.Virtual, before.Ports
