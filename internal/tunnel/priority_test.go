@@ -62,8 +62,8 @@ func TestRouteByPriorityAndDelay(t *testing.T) {
 		"a delay leaves no fallback":  {database{Failover: delayed}, []string{"east"}},
 		"a delay outweighs ejections": {database{Failover: delayed, isEjected: true}, []string{"east"}},
 		"the delay is running":        {database{Failover: awaited, isDown: true}, []string{"east"}},
-		"the delay has ended":         {database{Failover: delayed, isDown: true}, []string{"west", "north"}},
-		"a drain ends the delay":      {database{Failover: awaited, isDown: true, isDrained: true}, []string{"west", "north"}},
+		"the delay has ended":         {database{Failover: delayed, isDown: true}, []string{"west"}}, // the delay now protects west
+		"a drain ends the delay":      {database{Failover: awaited, isDown: true, isDrained: true}, []string{"west"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := routerOfDatabases(map[string]database{"east": tt.east, "west": second, "north": third}, "")
