@@ -70,6 +70,9 @@ func documented(t *testing.T, page, pattern string) (commands []string) {
 	return commands
 }
 
+// findKeys skips the fixtures of stored data, whose keys are for tests only.
+const findKeys = "find .. -name '*.key' -not -path '*/testdata/stored/*'"
+
 // TestDocumentedKeysAreOutsideClone runs the commands that create a CA, from the top of the clone.
 func TestDocumentedKeysAreOutsideClone(t *testing.T) {
 	t.Parallel()
@@ -80,8 +83,8 @@ func TestDocumentedKeysAreOutsideClone(t *testing.T) {
 			w.do("rm -rf ~/.config")
 		}
 		w.do("cd ..", strings.ReplaceAll(strings.Join(commands, "\n"), "bin/", ""))
-		require.Empty(t, w.do("find .. -name '*.key'"), page)
+		require.Empty(t, w.do(findKeys), page)
 	}
 	w.do("rm -rf ~/.config", "isthmus pki --help | grep '^  isthmus pki i' | sh -e", "find ~ -name ca.key | grep .")
-	require.Empty(t, w.do("find .. -name '*.key'"), "the examples of --help")
+	require.Empty(t, w.do(findKeys), "the examples of --help")
 }
