@@ -46,7 +46,7 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
-	texts, err := engine.Engine{}.RenderWithContext(context.Background(), chart, all) // the chart makes no requests
+	texts, err := engine.Engine{}.RenderWithContext(context.Background(), chart, all) // without a client, it makes no requests
 	if err != nil {
 		return nil, fmt.Errorf("chart values: %w", err)
 	}
