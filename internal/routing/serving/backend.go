@@ -42,8 +42,8 @@ func (d *decision) backendOf(exports *Exports, i int, template Backend) Backend 
 	}
 
 	// Before the delay begins they do apply, but must not move the clients: with Holds, no backend is tried after this one.
-	failsDuringDelay := b.Obstacle == Unreachable && e.Candidate.Health.Delay.IsRunning() && !e.isDrained()
-	b.Holds = e.Candidate.Holds && (b.Obstacle == None || failsDuringDelay)
+	isKeptDespiteChecks := e.Candidate.Health.KeepsClients && !e.isDrained() // during the delay, or for a fault that all share
+	b.Holds = e.Candidate.Holds && (b.Obstacle == None || isKeptDespiteChecks)
 	if d.world.Observe != nil {
 		b.Obstacle = withObservation(b.Obstacle, d.world.Observe(d.query, b))
 	}

@@ -124,11 +124,11 @@ func TestOrder(t *testing.T) {
 			want:   []string{"east", "north"},
 		},
 		{
-			name: "that is also so with a failover delay",
+			name: "with a failover delay, its standby is not",
 			source: source{
 				exports: []export{{cluster: "north", priority: 1}, {cluster: "east", failsCheck: true, isHeld: true, delay: time.Minute}},
 			},
-			want: []string{"east", "north"},
+			want: []string{"east"},
 		},
 		{
 			name: "a primary that has left comes after a standby that keeps its clients",
