@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 func TestFailoverDelayBarsStandbys(t *testing.T) {
@@ -63,6 +64,12 @@ func TestWhomClientsWaitFor(t *testing.T) {
 			[]bool{true, false},
 		},
 		{
+			"the primary, wherever it is listed",
+			`north us-east1 1/1 holds standing priority=1
+			east us-east1 1/1 no-gateway holds awaits-recovery`,
+			[]bool{false, true},
+		},
+		{
 			"none while an equal serves",
 			`east us-east1 1/1 no-gateway holds awaits-recovery
 			north us-east1 1/1 holds standing
@@ -79,7 +86,7 @@ func TestWhomClientsWaitFor(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			var got []bool
 			for _, v := range locality.Decide(viewer, locality.Policy{}, readAll(t, tt.candidates)).Verdicts {
-				got = append(got, v.Delay.IsRunning())
+				got = append(got, v.Delay != pathhealth.Delay{})
 				require.False(t, v.In && v.IsBarred)
 			}
 			require.Equal(t, tt.want, got)

@@ -1,6 +1,7 @@
 package probe
 
 import (
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // The ways in which a check ends.
@@ -346,4 +348,13 @@ func TestPublishedRTT(t *testing.T) {
 			require.Equal(t, tc.want, p.state.RTT)
 		})
 	}
+}
+
+func TestSuspectsHaveFailedButAreNotDownYet(t *testing.T) {
+	var probes []*targetProbe
+	for i, state := range []*State{uncheckedState, {Status: Unknown}, {Status: Up}, {Status: Down}} {
+		target := Target{Addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), Port: 80}
+		probes = append(probes, &targetProbe{target: &target, state: state})
+	}
+	require.Equal(t, map[pathhealth.Port]bool{route.PortOf(probes[1].target.port()): true}, findSuspects(probes))
 }

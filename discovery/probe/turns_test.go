@@ -190,6 +190,7 @@ func TestWithdrawnRoute(t *testing.T) {
 		time.Sleep(time.Minute)
 		verdict, _ := p.Snapshot().Verdict("c0")
 		require.False(t, verdict.IsFirstRound, "it does not wait for what cannot be checked")
+		require.Len(t, verdict.Suspects, 2, "agents do not try these after a start")
 
 		n.set(at(0), noFamily)
 		time.Sleep(15 * time.Second)

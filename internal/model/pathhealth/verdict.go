@@ -170,7 +170,7 @@ func (v *ClusterVerdict) inheritWaits(earlier *ClusterVerdict, isInheriting bool
 		switch {
 		case !isKnown && isInheriting && before.IsInherited:
 			v.Waits[service] = before
-		case isKnown && wait.IsSinceStart && haveLeft && wait.State <= before.State:
+		case wait.IsSinceStart && haveLeft && wait.State <= before.State:
 			v.Waits[service] = Wait{State: before.State, IsSinceStart: true}
 			delete(v.Held, service)
 		}

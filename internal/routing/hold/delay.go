@@ -62,11 +62,11 @@ func (c *clock) observe(p *prover, e export) {
 	for _, checked := range p.view.CheckedPorts(e.Candidate) {
 		ports = append(ports, checked.Port)
 	}
-	if c.portsSince.IsZero() || !slices.Equal(ports, c.ports) {
+	if !slices.Equal(ports, c.ports) {
 		c.ports, c.portsSince = ports, p.now
 	}
 	c.hasHadRoute = c.hasHadRoute || e.route.Reach.OK()
-	c.hasPassed = c.hasPassed || e.route.Gateway == locality.GatewayUp || e.route.Health.Cause == pathhealth.EndpointsReply
+	c.hasPassed = c.hasPassed || e.route.Gateway == locality.GatewayUp
 }
 
 // advance sets c.wait for an export that fails. hasLeft reports whether another watcher has ended a wait in the given state.
@@ -80,7 +80,7 @@ func (c *clock) advance(p *prover, e export, failure severity, delay time.Durati
 		c.worst, c.since = failure, p.now
 
 		// The failures of other ports do not show since when this export has been failing.
-		if port != nil && port.IsDown && !isInferred {
+		if port != nil && !isInferred {
 			c.since = slices.MaxFunc([]time.Time{port.Failure.First, c.portsSince}, time.Time.Compare)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/routing/hold"
 )
 
 func delayOf(seconds time.Duration, priority uint32) func(*discovery.Service) {
@@ -169,6 +170,11 @@ func TestNewWatcher(t *testing.T) {
 			primary: "  ---", primaryOther: "++", want: "....H",
 		},
 		{
+			name:      "that port has worked since",
+			primaryIs: twoPorts, standbyIs: local, hasLeft: onePort,
+			primary: "++++", primaryOther: "+---", want: "...H",
+		},
+		{
 			name:      "it has never had a route",
 			primaryIs: checkedAt("", discovery.Service{}).with(withDelay), standbyIs: local, hasLeft: whole,
 			want: ".", wantWait: "O",
@@ -203,4 +209,13 @@ func TestWithoutLocalTunnel(t *testing.T) {
 		},
 		{name: "it fails", primaryIs: tunnelled, standbyIs: local, primary: "+--------", want: "...HHHHH.", wantWait: "...88888O"},
 	})
+}
+
+func TestWaitsOfSeveralServices(t *testing.T) {
+	w := newWatcher(timeline{primaryIs: checkedAt("", discovery.Service{}).with(withDelay), standbyIs: local})
+	republish("primary", func(s *discovery.Service) { s.Name = "logs" })(w)
+
+	keeper := hold.Keeper{Checks: w}
+	keeper.Update(w.view(w.check(0, time.Now())), w.table, []discovery.Key{db, "logs.shop"}, time.Now())
+	require.Len(t, keeper.Waits()["primary"], 2)
 }

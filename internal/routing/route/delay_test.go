@@ -62,6 +62,11 @@ func TestDelayOfPrimary(t *testing.T) {
 		{"it fails", export{service: primary, checks: checkFails, verdict: running}, nil, recovery, true},
 		{"only the watcher knows of a failed port", export{service: primary, verdict: running}, nil, recovery, true},
 		{"no watcher has timed its failure", export{service: primary, checks: checkFails}, nil, phase(pathhealth.AwaitsRecovery, 0), true},
+		{
+			"only a secondary port passes",
+			export{service: withFailover(withTwoPorts, *primary.Failover), checks: checks{"192.0.2.1:80": fails, "192.0.2.1:81": passes}},
+			nil, phase(pathhealth.AwaitsRecovery, 0), true,
+		},
 		{"it has no route", export{service: noRoute}, nil, phase(pathhealth.AwaitsRecovery, 0), false},
 		{"the wait is over", export{service: primary, checks: checkFails, verdict: over}, nil, pathhealth.Delay{}, false},
 		{
@@ -109,6 +114,16 @@ func TestDelayOfPrimary(t *testing.T) {
 
 	t.Run("without a standby, nobody waits", func(t *testing.T) {
 		require.Equal(t, standing, newWorld(export{service: primary, checks: checkFails}).routeTo("east").Health.Delay)
+	})
+	t.Run("a view without a table has the delay of the entry", func(t *testing.T) {
+		w := newWorld(export{service: primary})
+		view := route.New(&w.viewer, *w.live.Table.Records(), route.Live{Cluster: "west"})
+		require.Equal(t, standing, view.Resolve(nil, w.live.Table.Lookup(web))[0].Health.Delay)
+	})
+	t.Run("a part of the service without settings has no standby", func(t *testing.T) {
+		w := newWorld(export{service: behindLoadBalancer}, standbyIn("south", 1, time.Minute))
+		only := &discovery.Entry{Key: "east." + web, Candidates: []discovery.Candidate{w.exportOf("east")}}
+		require.Zero(t, w.view().Resolve(nil, only)[0].Health.Delay)
 	})
 	t.Run("priorities alone delay nothing", func(t *testing.T) {
 		got := newWorld(export{service: behindLoadBalancer, checks: checkFails}, standbyIn("south", 1, 0)).routeTo("east")
@@ -189,4 +204,10 @@ func TestStartTakesOutNoWorkingCluster(t *testing.T) {
 			require.Equal(t, tt.wantHops, addrsOf(got.Hops))
 		})
 	}
+
+	t.Run("a suspect is usable if no check is certain to come", func(t *testing.T) {
+		w := newWorld(export{service: two, verdict: suspect})
+		w.live.Gateways.Clusters = nil
+		require.Len(t, w.routeTo("east").Hops, 2)
+	})
 }

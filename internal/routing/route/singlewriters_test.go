@@ -74,6 +74,8 @@ func TestSingleWritersWithADelay(t *testing.T) {
 	require.True(t, publish("cart", &discovery.Failover{Priority: 1}))
 	require.Equal(t, []discovery.Key{"db.shop"}, writers.WithDelayed(nil), "priorities alone are no delay")
 
-	require.True(t, publish("db", nil))
+	version.Epoch++
+	table.Apply("east", discovery.Update{Removed: []discovery.Key{"db.shop"}}, version)
+	require.True(t, publish("web", nil))
 	require.False(t, writers.IsAnyDelayed())
 }

@@ -24,7 +24,7 @@ func TestTunnelTriesNoStandbyDuringTheDelay(t *testing.T) {
 		{"the primary works", export{phase: pathhealth.Standing}, "east"},
 		{"it fails its checks", export{phase: recovery, failsCheck: true, isHeld: true}, "east"},
 		{"the tunnel sees that too", export{phase: recovery, failsCheck: true, isHeld: true, observed: serving.Unreachable}, "east"},
-		{"a port is down", export{phase: recovery, downPorts: []serving.Port{tcp80}}, "east"},
+		{"a port is down", export{phase: recovery, downPorts: []serving.Port{tcp80}, isHeld: true}, "east"},
 		{"it has neither Pods nor passed checks", export{phase: recovery, failsCheck: true, isHeld: true, pods: noneReady}, "east"},
 		{"it has no route", export{phase: recovery, path: noGateway}, ""},
 		{"its route is forbidden", export{phase: pathhealth.Standing, path: forbiddenGateway}, ""},
@@ -83,4 +83,42 @@ func TestRuleDoesNotPreferALocalStandby(t *testing.T) {
 	rule := &httprule.Rule{Route: []httprule.Destination{{Local: true}}}
 	require.Equal(t, "east", clustersTried(s.world().Rank(serving.Query{Name: listener, Port: tcp80, Rule: rule})))
 	require.True(t, rule.Route[0].Local)
+}
+
+func TestStandbyOfAWorkingPrimaryHasNoObstacle(t *testing.T) {
+	s := source{exports: []export{{cluster: "east", delay: time.Minute, phase: pathhealth.Standing}, {cluster: "north", priority: 1}}}
+	requireBackends(t, []backend{{cluster: "east", share: 1}, {cluster: "north"}}, s.world().Decide(serving.Query{Name: listener}))
+}
+
+func TestSubsetThatOnlyAStandbyHas(t *testing.T) {
+	s := source{exports: []export{
+		{cluster: "east", delay: time.Minute, phase: pathhealth.Standing},
+		{cluster: "north", priority: 1, subsets: map[string]*pods{"v2": onePod}},
+	}}
+	rule := &httprule.Rule{Route: []httprule.Destination{{Subset: "v2"}}}
+	require.Equal(t, "north", clustersTried(s.world().Rank(serving.Query{Name: listener, Port: tcp80, Rule: rule})))
+}
+
+func TestOnlyFailedBackendsAreAwaited(t *testing.T) {
+	s := source{exports: []export{{
+		cluster: "east", delay: time.Minute, phase: pathhealth.AwaitsRecovery,
+		downPorts: []serving.Port{tcp81},
+	}}}
+	s.exports[0].record = bothPorts
+	for port, want := range map[serving.Port]bool{tcp80: false, tcp81: true} {
+		require.Equal(t, want, s.world().Decide(serving.Query{Name: listener, Port: port}).Backends[0].Delay().IsRunning(), port)
+	}
+}
+
+func TestDirectStandbyIsBarred(t *testing.T) {
+	s := source{hasNoVirtualIP: true, exports: []export{
+		{cluster: "east", delay: time.Minute, phase: pathhealth.AwaitsRecovery, path: noGateway},
+		{cluster: "west", priority: 1},
+	}}
+	require.Equal(t, serving.Outranked, s.world().Decide(serving.Query{Name: global}).Backends[1].Obstacle)
+}
+
+func TestDrainedExportHoldsNoClients(t *testing.T) {
+	s := source{exports: []export{{cluster: "east", delay: time.Minute, failsCheck: true, isHeld: true, isDrained: true}}}
+	require.False(t, s.world().Rank(serving.Query{Name: listener}).Backends[0].Holds)
 }
