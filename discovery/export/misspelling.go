@@ -32,7 +32,7 @@ func (in *serviceState) reportMisplacedKeys(r *report) map[string]bool {
 		}
 
 		r.problem("%.80s is a label here and has no effect: write it as an annotation", subject(key))
-		if meant := annotationPrefix + name; isOurs || meant != AnnotationPriority { // "priority: high" is common, and must move nobody
+		if meant := annotationPrefix + name; isOurs || meant != AnnotationPriority { // "priority: high" is common, and must move no clients
 			intended[meant] = true
 		}
 	}

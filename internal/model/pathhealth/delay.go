@@ -43,7 +43,7 @@ type Phase uint8
 const (
 	NoDelay        Phase = iota
 	Standing             // nothing: the export works, and would keep its clients if it failed
-	AwaitsPods           // it has no ready endpoint. Its own cluster has the clock
+	AwaitsPods           // it has no ready endpoint. The exporting cluster has the clock
 	AwaitsRecovery       // it fails its health checks, or clients have no route to it
 	AwaitsTable          // it may be a standby, whose primary is among the clusters that the table lacks
 )

@@ -204,7 +204,7 @@ func TestWithoutLocalTunnel(t *testing.T) {
 	playAll(t, []timeline{
 		{name: "it passes", primaryIs: tunnelled, standbyIs: local, primary: "++++++++", want: "........", wantWait: "........"},
 		{
-			name: "requireTunnel forbids its gateway for good", primaryIs: delayed, standbyIs: tunnelled, requiresTunnel: true,
+			name: "requireTunnel forbids its gateway", primaryIs: delayed, standbyIs: tunnelled, requiresTunnel: true,
 			want: "HHHHH.",
 		},
 		{name: "it fails", primaryIs: tunnelled, standbyIs: local, primary: "+--------", want: "...HHHHH.", wantWait: "...88888O"},

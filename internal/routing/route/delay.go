@@ -26,7 +26,7 @@ func (v *View) judgeDelay(r *Route, s *discovery.Service, service *wholeService)
 		return pathhealth.Delay{Phase: pathhealth.AwaitsTable, Until: until}
 	}
 
-	// The waits are those of the watcher's own cluster, and say nothing about clients elsewhere.
+	// The waits are those of the local cluster, and say nothing about clients elsewhere.
 	wait := v.waitOf(r.Cluster, s)
 	if !r.Holds || wait.State == pathhealth.Over || v.viewer.Cluster != v.live.Cluster {
 		return pathhealth.Delay{}

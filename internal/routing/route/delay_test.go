@@ -112,7 +112,7 @@ func TestDelayOfPrimary(t *testing.T) {
 		})
 	}
 
-	t.Run("without a standby, nobody waits", func(t *testing.T) {
+	t.Run("without a standby, no client waits", func(t *testing.T) {
 		require.Equal(t, standing, newWorld(export{service: primary, checks: checkFails}).routeTo("east").Health.Delay)
 	})
 	t.Run("a view without a table has the delay of the entry", func(t *testing.T) {

@@ -344,7 +344,7 @@ func TestForecastCountsTheDelayOfARemotePrimary(t *testing.T) {
 	for _, f := range s.check().Faults {
 		notes[f.Code] = f.Note
 	}
-	require.Contains(t, notes["podsGone"], "failover-delay of 1h0m0s", "its own cluster has that clock")
+	require.Contains(t, notes["podsGone"], "failover-delay of 1h0m0s", "the exporting cluster has that clock")
 	require.Contains(t, notes["partition"], "failover-delay of 1m0s", "the shortest applies to failed checks")
 }
 

@@ -232,7 +232,7 @@ func (m *Monitor) sendResults(now time.Time) {
 	}
 }
 
-// dropSuspects spares the agents what they need only while clusters are joining. A port without a route stays a suspect for good.
+// dropSuspects spares the agents what they need only while clusters are joining. A port without a route always stays a suspect.
 func dropSuspects(states *discovery.GatewayStates) {
 	for cluster, verdict := range states.Verdicts {
 		if len(verdict.Suspects) > 0 {
