@@ -53,13 +53,15 @@ func (c *Candidate) IsDown() bool {
 }
 
 // PriorityLimit returns the highest Priority that may get clients, as far as this candidate's failover delay is concerned.
-// An operator's drain ends that delay.
+// The limit outlasts the delay while the standbys may share the candidate's fault. An operator's drain ends it.
 func (c *Candidate) PriorityLimit() uint32 {
-	switch phase := c.Health.Delay.Phase; {
+	phase := c.Health.Delay.Phase
+	keepsClients := phase != pathhealth.NoDelay || c.Health.KeepsClients
+	switch {
 	case c.isIgnored():
 	case phase == pathhealth.AwaitsTable:
 		return c.Priority - 1 // which is above 0 in this phase
-	case phase != pathhealth.NoDelay && c.Holds && !c.isDrainedByOperator():
+	case keepsClients && c.Holds && !c.isDrainedByOperator():
 		return c.Priority
 	}
 	return math.MaxUint32

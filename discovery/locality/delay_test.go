@@ -26,6 +26,7 @@ func TestFailoverDelayBarsStandbys(t *testing.T) {
 		{"one without a route", "1/1 no-gateway holds awaits-recovery", "", true, "no gateway"},
 		{"one whose first check is pending", "1/1 unchecked holds standing", "east", true, ""},
 		{"one whose wait is over", "1/1 down holds", "west", false, ""},
+		{"one whose standby may share its fault", "1/1 down holds held", "east", true, ""},
 		{"one that an operator has drained", "1/1 down spare holds awaits-recovery", "west", false, ""},
 		{"one that a forecast leaves out", "1/1 drained holds standing", "west", false, ""},
 		{"one without the Pods of a subset", "0/0 standing", "west", false, ""},

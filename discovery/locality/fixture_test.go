@@ -19,7 +19,7 @@ import (
 //
 //	NAME LOCALITY READY/TOTAL [up|down|silent|frozen|drained|spare|unchecked|partly|endpoint|REACH|rtt=TIME|band=N|weight=N|priority=N|holds]...
 //
-// The phases of a failover delay are standing, awaits-recovery and awaits-table.
+// The phases of a failover delay are standing, awaits-recovery and awaits-table. With held, a failed candidate keeps its clients.
 //
 // The viewer's cluster is reached by service, others by gateway.
 func read(t testing.TB, line string) locality.Candidate {
@@ -54,6 +54,8 @@ func read(t testing.TB, line string) locality.Candidate {
 			c.Gateway = locality.GatewayPartly
 		case "holds":
 			c.Holds = true
+		case "held":
+			c.Health.KeepsClients = true
 		case "standing":
 			c.Health.Delay.Phase = pathhealth.Standing
 		case "awaits-recovery":

@@ -23,7 +23,7 @@ var rareSeeds = []uint64{
 	52, 245, // the first priority lacks its virtual IP
 	106, 822, 847, // the uplink fails: after a single writer has moved, and under order: latency
 	113, 804, // refusals follow stopped Pods, or outlast the watcher
-	520, 601, // the uplink fails for longer than a failover delay
+	473, 520, 601, // the uplink fails for longer than a failover delay
 }
 
 func TestLostClustersLeaveTheAnswers(t *testing.T) {
