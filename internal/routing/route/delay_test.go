@@ -199,11 +199,21 @@ func TestStartTakesOutNoWorkingCluster(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(tt.east, export{cluster: discovery.Cluster{Name: "south"}, service: two, checks: checks{"192.0.2.1:80": passes}})
 			w.live.Gateways.Joining = tt.isJoining
+			w.live.Gateways.Verdicts["east"].IsFirstRound = true
 			got := w.routeTo("east")
 			require.Equal(t, tt.want, got.Gateway)
 			require.Equal(t, tt.wantHops, addrsOf(got.Hops))
 		})
 	}
+
+	t.Run("a cluster that has had its first round gets no such credit, and one without a verdict does", func(t *testing.T) {
+		w := newWorld(export{service: two, checks: checks{"192.0.2.9:80": passes}})
+		w.live.Gateways.Joining = true
+		require.Equal(t, locality.GatewayUnchecked, w.routeTo("east").Gateway)
+
+		delete(w.live.Gateways.Verdicts, "east")
+		require.Equal(t, locality.GatewayUnknown, w.routeTo("east").Gateway)
+	})
 
 	t.Run("a suspect is usable if no check is certain to come", func(t *testing.T) {
 		w := newWorld(export{service: two, verdict: suspect})

@@ -343,7 +343,7 @@ func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
 	// After a start, the cluster that happens to be checked first must not take out the others.
 	mustAwait := v.mustAwaitFirstCheck(cluster, hops)
 	isUsable := func(h Hop) bool { return h.rank() == locality.GatewayUp }
-	if mustAwait && (!v.live.Gateways.Joining || slices.ContainsFunc(hops, isUsable)) {
+	if mustAwait && (!v.isJoining(cluster) || slices.ContainsFunc(hops, isUsable)) {
 		return
 	}
 
@@ -352,6 +352,12 @@ func (v *View) assumeUncheckedUp(cluster string, hops []Hop) {
 			hops[i].Health = assumedUp
 		}
 	}
+}
+
+// isJoining reports whether a cluster is among the first after a start, and has not had its first round of checks.
+func (v *View) isJoining(cluster string) bool {
+	verdict := v.verdictOf(cluster)
+	return v.live.Gateways.Joining && (verdict == noVerdict || verdict.IsFirstRound)
 }
 
 // mustAwaitFirstCheck reports whether the hops that are still unchecked must pass a check before clients get them.
