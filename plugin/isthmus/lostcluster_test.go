@@ -24,6 +24,7 @@ var rareSeeds = []uint64{
 	106, 822, 847, // the uplink fails: after a single writer has moved, and under order: latency
 	113, 804, // refusals follow stopped Pods, or outlast the watcher
 	473, 520, 601, // the uplink fails for longer than a failover delay
+	209, // both watchers restart after the clients have left a primary that has only UDP
 }
 
 func TestLostClustersLeaveTheAnswers(t *testing.T) {

@@ -72,7 +72,10 @@ func (c *clock) observe(p *prover, e export) {
 // advance sets c.wait for an export that fails. hasLeft reports whether another watcher has ended a wait in the given state.
 func (c *clock) advance(p *prover, e export, failure severity, delay time.Duration, hasLeft func(pathhealth.WaitState) bool) {
 	port, isInferred := p.findFailure(e)
-	hasNeverPassed := port != nil && !port.HasEverPassed
+	hasNeverPassed := e.route.FailsChecks() // without any check of its own, such as with only UDP
+	if port != nil {
+		hasNeverPassed = !port.HasEverPassed
+	}
 	hasPassedElsewhere := failure == total && c.hasPassed // such as at an earlier address
 	isSinceStart := !c.hasHadRoute || hasNeverPassed && !hasPassedElsewhere
 

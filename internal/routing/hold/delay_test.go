@@ -175,6 +175,11 @@ func TestNewWatcher(t *testing.T) {
 			primary: "++++", primaryOther: "+---", want: "...H",
 		},
 		{
+			name:      "it has no check of its own, and its cluster is lost",
+			primaryIs: withOnlyUDP.with(withDelay), standbyIs: local, hasLeft: whole,
+			primaryLost: " X", want: ".L",
+		},
+		{
 			name:      "it has never had a route",
 			primaryIs: checkedAt("", discovery.Service{}).with(withDelay), standbyIs: local, hasLeft: whole,
 			want: ".", wantWait: "O",
