@@ -43,13 +43,13 @@ type Service struct {
 
 	// Settings of the tunnel.
 
-	Tunnel        bool // remote clusters reach the service only through this cluster's tunnel
-	ProxyProtocol bool // the tunnel tells the server the client's address by the PROXY protocol, version 2
-	ProxyNoTLVs   bool // the PROXY header has only addresses
-	Switching     bool // the service is moving between a gateway and the tunnel, and both work
-	CheckLocal    bool // Clients also applies to the local clients that come through the tunnel
-	Audit         bool // clients that Clients does not match are logged, but not refused
-	PerRequest    bool // on HTTP ports, the clients' tunnels route each request instead of each connection
+	Tunnel      bool        // remote clusters reach the service only through this cluster's tunnel
+	ProxyHeader ProxyHeader // what the tunnel tells the server about the client
+	Switching   bool        // the service is moving between a gateway and the tunnel, and both work
+	CheckLocal  bool        // Clients also applies to the local clients that come through the tunnel
+	Audit       bool        // clients that Clients does not match are logged, but not refused
+	NoDirect    bool        // clients on a shared network use the tunnel too, which enforces Clients; while Switching, they prepare to
+	PerRequest  bool        // on HTTP ports, the clients' tunnels route each request instead of each connection
 
 	// What the Endpoints are.
 
@@ -150,6 +150,16 @@ const (
 	KindClusterIP Kind = 1 // has a ClusterIP inside its cluster
 	KindHeadless  Kind = 2 // clusterIP: None; its Pods are its addresses
 	KindExternal  Kind = 3 // lives outside Kubernetes (ServiceEntry)
+)
+
+// ProxyHeader is a form of the PROXY protocol, version 2.
+type ProxyHeader uint8
+
+// The values of ProxyHeader.
+const (
+	ProxyOff    ProxyHeader = iota
+	ProxyFull               // the client's address, and its identity in TLVs
+	ProxyNoTLVs             // only addresses
 )
 
 // Port is one port of a service.

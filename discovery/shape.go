@@ -87,8 +87,9 @@ func shapeHash(s *Service) uint32 {
 
 	h = hashOf(h, s.Kind)
 	h = hashOf(h, s.GatewaySet)
-	return hashOf(h, s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.ProxyNoTLVs, s.Switching,
-		s.CheckLocal, s.Audit, s.PerRequest, s.OwnPods, s.Imported == nil, s.Pods == nil)
+	h = hashOf(h, s.ProxyHeader)
+	return hashOf(h, s.Tunnel, s.ClientAffinity, s.Drained, s.Switching,
+		s.CheckLocal, s.Audit, s.NoDirect, s.PerRequest, s.OwnPods, s.Imported == nil, s.Pods == nil)
 }
 
 var seed = maphash.MakeSeed()

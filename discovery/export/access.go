@@ -45,7 +45,8 @@ func (in *serviceState) explainAccess(
 
 // describePath returns the Service's path, or why it has none and the remedy.
 func (in *serviceState) describePath(record *discovery.Service, found *gatewayResult) discovery.Access {
-	if record.Tunnel && len(record.Ports) == 0 && in.Cluster.Network == "" { // on a shared network, clients need no tunnel
+	mayBeDirect := in.Cluster.Network != "" && !record.NoDirect // then clients need no tunnel
+	if record.Tunnel && len(record.Ports) == 0 && !mayBeDirect {
 		return discovery.Access{
 			Code:    finding.NoGateway,
 			Problem: discovery.NotReached + ", the tunnel needs its ports",
@@ -72,6 +73,9 @@ func (in *serviceState) remedyForCause(record *discovery.Service, found *gateway
 	switch {
 	case found.isAnnotationInvalid:
 		return "correct annotation " + AnnotationGateway
+	case record.Tunnel && in.hasTunnelRules:
+		return "only the tunnel can enforce its client rules: " + finding.RemedyTunnel +
+			". To let any client connect instead, name a gateway in annotation " + AnnotationGateway
 	case record.Tunnel: // the Service's path is the tunnel, so the causes below, which are about gateways, do not apply
 		return ""
 	case found.awaitsAddress:

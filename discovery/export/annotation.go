@@ -129,10 +129,9 @@ func readBalance(text string, record *discovery.Service, r *report) {
 func readProxyProtocol(text string, record *discovery.Service, r *report) {
 	switch strings.TrimSpace(text) {
 	case "v2":
-		record.ProxyProtocol = true
+		record.ProxyHeader = discovery.ProxyFull
 	case "v2-no-tlvs":
-		record.ProxyProtocol = true
-		record.ProxyNoTLVs = true
+		record.ProxyHeader = discovery.ProxyNoTLVs
 	default:
 		r.problem("annotation %s: %.80q is not v2 or v2-no-tlvs", subject(AnnotationProxyProtocol), text)
 	}

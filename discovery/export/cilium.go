@@ -8,7 +8,7 @@ import (
 )
 
 // The annotations of Cilium's Cluster Mesh (docs.cilium.io/en/stable/network/clustermesh/services).
-// They export a Service here, too.
+// With Options.Cilium, they export a Service here, too.
 const (
 	// AnnotationCiliumGlobal: "true" exports.
 	AnnotationCiliumGlobal = "service.cilium.io/global"

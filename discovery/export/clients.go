@@ -13,6 +13,9 @@ import (
 // This file reads who may use an exported Service. AnnotationClients lists rules of the form
 // CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], and the administrator sets a default. The rules go into the Service's record,
 // where none means that all clients are allowed. Only the tunnel, Isthmus's proxy between clusters, can enforce them.
+//
+// Rules for whole clusters also hide the name from the other clusters, so they have an effect on any path. A rule that names a
+// namespace has none outside the tunnel. It therefore implies the tunnel, unless AnnotationGateway names another path.
 
 // The values of Options.DefaultClients and Options.AuditClients. ClientsAll and ClientsNone apply to both.
 const (
@@ -64,6 +67,8 @@ func (in *serviceState) applyClientSettings(record *discovery.Service, r *report
 		return
 	}
 
+	namesNamespaces := record.CheckLocal // as readClients has set it
+
 	// CheckLocal applies the rules to local clients too. With Audit, violations are logged instead of refused.
 	record.CheckLocal = record.CheckLocal || usesDefault || in.Opts.CheckLocalClients
 	switch in.Opts.AuditClients {
@@ -71,6 +76,18 @@ func (in *serviceState) applyClientSettings(record *discovery.Service, r *report
 		record.Audit = true
 	case ClientsDefault:
 		record.Audit = usesDefault
+	}
+
+	isStrictDefault := usesDefault && in.Opts.RequireTunnel
+	in.hasTunnelRules = !record.Audit && (namesNamespaces || isStrictDefault)
+}
+
+// forbidDirect keeps the clusters on a shared network from bypassing client rules that imply the tunnel. The record has its path.
+func (in *serviceState) forbidDirect(record *discovery.Service) {
+	record.NoDirect = in.Opts.SharesNetwork && in.hasTunnelRules && record.Tunnel
+	if record.NoDirect && record.Kind == discovery.KindClusterIP { // of other kinds, the tunnel dials the endpoints
+		record.Endpoints = nil
+		record.ManualEndpoints = false
 	}
 }
 

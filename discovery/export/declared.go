@@ -21,6 +21,7 @@ const (
 	ReasonNotDeclared  = "neither a ServiceExport nor annotation isthmus.dev/export"
 	ReasonOptedOut     = "annotation isthmus.dev/export is \"false\""
 	ReasonNotShared    = "annotation service.cilium.io/shared is \"false\""
+	ReasonOnlyCilium   = "annotation service.cilium.io/global needs import.cilium"
 	ReasonUnreadable   = "annotation isthmus.dev/export is neither \"true\" nor \"false\""
 	ReasonKubernetes   = "default/kubernetes is each cluster's own"
 	ReasonExternalName = "ExternalName services have no endpoints to export: write a Service without a selector, and its host into annotation isthmus.dev/gateway"
@@ -40,7 +41,8 @@ var reasonAnnotations = map[string]subject{
 // Intended reports whether a reason means that the Service is left out on purpose. Its owner is told all other reasons.
 func Intended(reason string) bool {
 	switch reason {
-	case ReasonNoService, ReasonBeingDeleted, ReasonCreated, ReasonNotDeclared, ReasonOptedOut, ReasonNotShared, ReasonKubernetes:
+	case ReasonNoService, ReasonBeingDeleted, ReasonCreated, ReasonNotDeclared, ReasonOptedOut, ReasonNotShared, ReasonOnlyCilium,
+		ReasonKubernetes:
 		return true
 	}
 	return false
@@ -52,8 +54,8 @@ func Declared(in *Input, r *Result) bool {
 	isLeftOutOnPurpose := r.Service == nil && Intended(r.Reason)
 	if isLeftOutOnPurpose && in.Export == nil && in.Service != nil {
 		// Only the annotations of such a Service were read. So any problem is a misspelt, misplaced or invalid one, and
-		// its author waits for an effect.
-		return len(r.Problems) > 0
+		// its author waits for an effect. So may a user of Cilium.
+		return len(r.Problems) > 0 || r.Reason == ReasonOnlyCilium
 	}
 	return mentionsExport(in)
 }
@@ -116,8 +118,15 @@ func (in *serviceState) selectForExport(r *report) (isOnlyByCilium bool, reason 
 		return false, ""
 	case cilium == ciliumWithheld: // this also opts out of Options.All
 		return false, ReasonNotShared
-	case (cilium == ciliumShared || isAmongAll) && !isMirrored(svc): // another tool's copy of a remote Service is not ours
-		return !in.Opts.All, ""
+	case isMirrored(svc): // another tool's copy of a remote Service is not ours
+		return false, ReasonNotDeclared
+	case isAmongAll:
+		return false, ""
+	case cilium == ciliumShared && in.Opts.Cilium:
+		return true, ""
+	case cilium == ciliumShared: // its owner has offered it to the Cluster Mesh, which may be other clusters than the clusterset
+		r.note("not exported, although Cilium shares it: set %s: \"true\" to offer it to the clusterset too", subject(AnnotationExport))
+		return false, ReasonOnlyCilium
 	case isKubernetes(svc):
 		return false, ReasonKubernetes
 	}

@@ -54,7 +54,7 @@ func TestCilium(t *testing.T) {
 		{"affinity, by its older name", service(annotate(global, "true", oldAffinity, "none")), nil, false, "", "", `annotation io.cilium/service-affinity: "none" is ignored`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			in := export.Input{Service: test.svc, Export: test.mark, Opts: export.Options{All: test.all}}
+			in := export.Input{Service: test.svc, Export: test.mark, Opts: export.Options{All: test.all, Cilium: true}}
 			got := export.Build(in)
 			require.Equal(t, test.reason, got.Reason)
 			require.Equal(t, test.problem, strings.Join(finding.Texts(got.Problems), "; "))
@@ -62,6 +62,21 @@ func TestCilium(t *testing.T) {
 			require.Equal(t, test.notes != "", len(got.Notes) > 0)
 		})
 	}
+}
+
+// TestCiliumIsOffByDefault: its annotation exports nothing, but its opt-out counts.
+func TestCiliumIsOffByDefault(t *testing.T) {
+	in := export.Input{Service: undeclared(annotate(export.AnnotationCiliumGlobal, "true"))}
+	got := export.Build(in)
+	require.Nil(t, got.Service)
+	require.Empty(t, got.Problems)
+	require.Contains(t, strings.Join(finding.Texts(got.Notes), "; "), `set isthmus.dev/export: "true"`)
+	require.True(t, export.Declared(&in, &got), "its owner gets the note")
+
+	in.Opts.All = true
+	require.NotNil(t, export.Build(in).Service)
+	in.Service.Annotations[export.AnnotationCiliumShared] = "false"
+	require.Equal(t, export.ReasonNotShared, export.Build(in).Reason)
 }
 
 // TestForeign: what other tools bring from another cluster is that cluster's, and it exports it itself.

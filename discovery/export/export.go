@@ -80,11 +80,12 @@ type serviceState struct {
 	gatewayKeyword   string                       // the keyword in AnnotationGateway, such as "tunnel", or ""
 
 	// Set by readService.
-	kind      discovery.Kind
-	ips       []netip.Addr // the Service's cluster IPs
-	hosts     []string     // host names that remote clients use for the Service
-	endpoints []endpoint
-	ports     []port
+	hasTunnelRules bool // its client rules imply the tunnel (see clients.go)
+	kind           discovery.Kind
+	ips            []netip.Addr // the Service's cluster IPs
+	hosts          []string     // host names that remote clients use for the Service
+	endpoints      []endpoint
+	ports          []port
 }
 
 // Build returns the record of a Service, or why it is not exported.
@@ -140,6 +141,7 @@ func (in *serviceState) buildResult(r *report) Result {
 	if found.hasPath() {
 		warnUnenforced(record, r) // a plaintext gateway bypasses the rules for clients
 	}
+	in.forbidDirect(record)
 
 	// Complete the record of a Service without endpoints, or explain their lack. These steps must see only the gateways
 	// that exist now, so they come before holdGateways puts earlier ones back.

@@ -124,7 +124,7 @@ func TestBadAnnotationsAreProblems(t *testing.T) {
 			require.Empty(t, got.Service.Aliases)
 			require.Empty(t, got.Service.Gateways)
 			require.Empty(t, got.Service.GatewaySet)
-			require.False(t, got.Service.ProxyProtocol)
+			require.Equal(t, discovery.ProxyOff, got.Service.ProxyHeader)
 		})
 	}
 }

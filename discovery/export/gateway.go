@@ -26,7 +26,7 @@ import (
 // gatewaySources are tried in the order of docs/annotations.md. The first source that finds a path wins.
 var gatewaySources = []func(*serviceState) gatewayResult{
 	fromAnnotation,        // the owner's choice: see keyword.go
-	fromRequiredTunnel,    // if the configuration requires the tunnel: see tunnel.go
+	fromRequiredTunnel,    // if the configuration or the client rules require the tunnel: see tunnel.go
 	fromLoadBalancer,      // the Service's own load balancer
 	fromFrontends,         // an Ingress, or a Gateway with a route: see frontend.go
 	fromNodePort,          // see node.go

@@ -112,6 +112,8 @@ type Options struct {
 	// All exports every Service (`export: all`) except default/kubernetes,
 	// ExternalName Services, and those that opt out with isthmus.dev/export: "false".
 	All bool
+	// Cilium exports the global Services of Cilium's Cluster Mesh (`import.cilium`).
+	Cilium bool
 	// Folder reports that the objects come from a manifest directory, where no controller adds cluster IPs, EndpointSlices or gateways.
 	Folder bool
 	// Zones are the DNS zones of service names, such as "global" in web.shop.global. The hosts of Ingresses, routes and

@@ -87,14 +87,14 @@ func fallBackToTunnel(in *serviceState, found gatewayResult) gatewayResult {
 
 // fromIngressKeyword uses the Ingresses and routes of the Service. If none gives a path, the search continues with the next source.
 //
-// Under Options.RequireTunnel, continuing would replace the owner's choice by the tunnel. So with that option, the search ends
+// Where the tunnel is required, continuing would replace the owner's choice by the tunnel. So there, the search ends
 // here while an Ingress or a route waits for its address.
 func fromIngressKeyword(in *serviceState) gatewayResult {
 	found := fromFrontends(in)
 	if !found.hasPath() {
 		found.problem("annotation %s: no Ingress or route with an address points to the Service", subject(AnnotationGateway))
 	}
-	found.isFinal = found.awaitsAddress && in.Opts.RequireTunnel
+	found.isFinal = found.awaitsAddress && in.requiresTunnel()
 	return found
 }
 

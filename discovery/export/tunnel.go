@@ -25,13 +25,15 @@ func fromTunnel(in *serviceState) gatewayResult {
 	return throughTunnel(in)
 }
 
-// fromRequiredTunnel uses the tunnel before all plaintext gateways, if the configuration requires it.
+// fromRequiredTunnel uses the tunnel before all plaintext gateways, if the configuration or the client rules require it.
 func fromRequiredTunnel(in *serviceState) gatewayResult {
-	if !in.Opts.RequireTunnel {
+	if !in.requiresTunnel() {
 		return gatewayResult{}
 	}
 	return onlyTunnel(in)
 }
+
+func (in *serviceState) requiresTunnel() bool { return in.Opts.RequireTunnel || in.hasTunnelRules }
 
 // onlyTunnel uses the tunnel or nothing. A service whose endpoints have host names is not exported. Any other record names the
 // tunnel even if the tunnel can carry none of its traffic, because remote clusters would use the cluster's default gateways for a

@@ -108,6 +108,9 @@ type Settings struct {
 	// never creates or removes such gateways.
 	Expose *export.Expose
 
+	// Cilium replaces the Cilium of the export options.
+	Cilium bool
+
 	// Routing is the policy of watcher.yaml, which takes precedence over DestinationRules.
 	Routing locality.Routing
 

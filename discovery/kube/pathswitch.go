@@ -10,7 +10,8 @@ import (
 )
 
 // Remote clusters reach a service on one of two paths: a gateway, such as a load balancer, or the tunnel, Isthmus's own
-// proxy. This file moves a service from one to the other without losing connections.
+// proxy. This file moves a service from one to the other without losing connections. New client rules move the
+// clients on a shared network in the same way, from the Pods to the tunnel.
 //
 // A move has this timeline:
 //
@@ -31,9 +32,14 @@ const (
 
 // pathSwitch is a move that is under way.
 type pathSwitch struct {
-	toTunnel bool
-	began    time.Time
+	to    pathKind
+	began time.Time
 }
+
+// pathKind has the fields of a record whose change is a move.
+type pathKind struct{ tunnel, noDirect bool }
+
+func pathKindOf(record *discovery.Service) pathKind { return pathKind{record.Tunnel, record.NoDirect} }
 
 // movePhase is a service's place on the timeline.
 type movePhase int
@@ -51,7 +57,8 @@ func (c *controller) switchPath(key cache.ObjectName, result *export.Result) {
 
 	// Getting a first path or losing the path is no move, and takes effect at once. But a service that leaves the tunnel stays
 	// on it while its new gateway awaits an address, which may take a load balancer minutes.
-	if !c.hasPath(published) || !c.hasPath(record) {
+	hadPath := c.hasPath(published) || c.leavesDirect(key, record, published)
+	if !hadPath || !c.hasPath(record) {
 		delete(c.switches, key)
 		wasOnTunnel := c.hasPath(published) && published.Tunnel
 		if wasOnTunnel && record != nil && result.Awaits {
@@ -64,6 +71,10 @@ func (c *controller) switchPath(key cache.ObjectName, result *export.Result) {
 	record.Switching = phase != phaseNone
 	if phase == phasePreparing {
 		c.keepPublishedPath(key, record, published)
+		if record.NoDirect && record.Kind == discovery.KindClusterIP { // the wanted record lists no Pods
+			record.Endpoints = published.Endpoints
+			record.ManualEndpoints = published.ManualEndpoints
+		}
 	}
 }
 
@@ -72,16 +83,25 @@ func (c *controller) hasPath(record *discovery.Service) bool {
 	return record != nil && len(c.local.GatewaysFor(record)) > 0
 }
 
+// leavesDirect reports whether clients on a shared network have to move to the tunnel, or are moving. Both records may be nil.
+func (c *controller) leavesDirect(key cache.ObjectName, wanted, published *discovery.Service) bool {
+	if wanted == nil || published == nil || !wanted.NoDirect {
+		return false
+	}
+	wasDirect := len(published.Endpoints) > 0 && !published.NoDirect
+	return wasDirect || c.switches[key].to.noDirect
+}
+
 // updateMove starts, continues or ends the move of a service to the wanted path, and returns its phase.
 func (c *controller) updateMove(key cache.ObjectName, wanted, published *discovery.Service) movePhase {
-	isWantedPathPublished := published.Tunnel == wanted.Tunnel
+	isWantedPathPublished := pathKindOf(published) == pathKindOf(wanted)
 	move, isMoving := c.switches[key]
-	if !isMoving || move.toTunnel != wanted.Tunnel { // a move in the other direction is abandoned
+	if !isMoving || move.to != pathKindOf(wanted) { // a move in the other direction is abandoned
 		if isWantedPathPublished {
 			delete(c.switches, key)
 			return phaseNone
 		}
-		move = c.startMove(key, wanted.Tunnel)
+		move = c.startMove(key, pathKindOf(wanted))
 	}
 
 	switch elapsed := time.Since(move.began); {
@@ -99,8 +119,8 @@ func (c *controller) updateMove(key cache.ObjectName, wanted, published *discove
 }
 
 // startMove stores a move that begins now, and has the record rebuilt at the end of each phase.
-func (c *controller) startMove(key cache.ObjectName, toTunnel bool) pathSwitch {
-	c.switches[key] = pathSwitch{toTunnel: toTunnel, began: time.Now()}
+func (c *controller) startMove(key cache.ObjectName, to pathKind) pathSwitch {
+	c.switches[key] = pathSwitch{to: to, began: time.Now()}
 	for _, wait := range []time.Duration{prepareTime, prepareTime + settleTime} {
 		time.AfterFunc(wait, func() { c.queue.Add(serviceItem(key)) })
 	}

@@ -58,11 +58,12 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		Drained:         s.Drained,
 		Tunnel:          s.Tunnel,
 		Clients:         s.Clients,
-		ProxyProtocol:   s.ProxyProtocol,
-		ProxyNoTlvs:     s.ProxyNoTLVs,
+		ProxyProtocol:   s.ProxyHeader != discovery.ProxyOff,
+		ProxyNoTlvs:     s.ProxyHeader == discovery.ProxyNoTLVs,
 		Switching:       s.Switching,
 		CheckLocal:      s.CheckLocal,
 		Audit:           s.Audit,
+		NoDirect:        s.NoDirect,
 		PerRequest:      s.PerRequest,
 		OwnPods:         s.OwnPods,
 		ManualEndpoints: s.ManualEndpoints,
@@ -123,11 +124,11 @@ func (d *decoder) service(w *wire.Service) *discovery.Service {
 		Drained:         w.Drained,
 		Tunnel:          w.Tunnel,
 		Clients:         convert(clients, intern),
-		ProxyProtocol:   w.ProxyProtocol,
-		ProxyNoTLVs:     w.ProxyNoTlvs,
+		ProxyHeader:     decodeProxyHeader(w),
 		Switching:       w.Switching,
 		CheckLocal:      w.CheckLocal,
 		Audit:           w.Audit,
+		NoDirect:        w.NoDirect,
 		PerRequest:      w.PerRequest,
 		OwnPods:         w.OwnPods,
 		ManualEndpoints: w.ManualEndpoints,
@@ -251,6 +252,16 @@ func encodeFailover(f *discovery.Failover) *wire.Failover {
 		CloseAfterSeconds: uint32(f.CloseAfter / time.Second),
 		MaxRequests:       f.MaxRequests,
 	}
+}
+
+func decodeProxyHeader(w *wire.Service) discovery.ProxyHeader {
+	switch {
+	case !w.ProxyProtocol:
+		return discovery.ProxyOff
+	case w.ProxyNoTlvs:
+		return discovery.ProxyNoTLVs
+	}
+	return discovery.ProxyFull
 }
 
 func decodeFailover(w *wire.Failover) *discovery.Failover {

@@ -25,7 +25,7 @@ type Import struct {
 	MaxVirtualIPs int                  `yaml:"maxVirtualIPs"`
 	// PerCluster are NAMESPACE/NAME patterns of the services whose tunnelled clusters each get a virtual IP.
 	PerCluster []string `yaml:"perCluster"`
-	// Cilium makes Cilium's global Services import, as if they had isthmus.dev/import.
+	// Cilium treats Cilium's global Services as if they had isthmus.dev/export and isthmus.dev/import.
 	Cilium bool `yaml:"cilium"`
 	// ExternalServices are NAMESPACE/NAME patterns of the Services that may import although clients outside the cluster reach them.
 	ExternalServices []string `yaml:"externalServices"`

@@ -164,7 +164,9 @@ func (g gate) Servers(cluster string, to proxy.Target) (servers []proxy.Server, 
 	}
 	for _, a := range addrs {
 		if isConnectable(a.Addr()) {
-			servers = append(servers, proxy.Server{Addr: a, WantsClient: s.ProxyProtocol, NoTLVs: s.ProxyNoTLVs})
+			servers = append(servers, proxy.Server{
+				Addr: a, WantsClient: s.ProxyHeader != discovery.ProxyOff, NoTLVs: s.ProxyHeader == discovery.ProxyNoTLVs,
+			})
 		}
 	}
 	if len(servers) == 0 {

@@ -39,10 +39,10 @@ func encryptionPolicy(c *config.Config) string {
 	case c.Insecure:
 		return "not encrypted: all exports, because the tunnel needs certificates. Give tls instead of insecure"
 	case c.Source.Kubernetes == nil && c.Tunnel.Listen == "":
-		return "not encrypted: all exports, because there is no tunnel. To encrypt them, add tunnel: {} and security.requireTunnel"
+		return "not encrypted: all exports, because there is no tunnel. To encrypt them, add tunnel: {} and expose: tunnel"
 	}
 
-	text := "encrypted: only exports that select the tunnel. Set expose: tunnel and security.requireTunnel for all"
+	text := "encrypted: only exports that select the tunnel. Set expose: tunnel for all"
 	switch {
 	case c.Security.RequireTunnel:
 		text = "encrypted: all exports, unless isthmus.dev/gateway names another gateway"
@@ -67,7 +67,7 @@ func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, servi
 	byLabel := map[string][]string{}
 	for _, s := range services {
 		label := plaintext
-		if s.Tunnel && cluster.Network != "" {
+		if s.Tunnel && cluster.Network != "" && !s.NoDirect {
 			label = "encrypted, except within network " + cluster.Network
 		} else if s.Tunnel {
 			label = "encrypted"

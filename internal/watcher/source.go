@@ -127,6 +127,7 @@ func (w *Watcher) settings() kube.Settings {
 	}
 
 	s.Expose = new(c.Expose.Wanted())
+	s.Cilium = c.Import.Cilium
 	return s
 }
 
@@ -141,6 +142,7 @@ func (w *Watcher) updateSettings() {
 func exportOptions(c *config.Config, allowLoopback bool) export.Options {
 	options := export.Options{
 		All:           c.Source.Export == config.ExportAll,
+		Cilium:        c.Import.Cilium,
 		SharesNetwork: c.Network != "",
 		NodeAddresses: c.Source.Nodes,
 		AllowLoopback: allowLoopback,

@@ -19,22 +19,23 @@ type Class struct {
 	// relays to the tunnel: see View.RelayAt.
 	Gateways []discovery.Gateway
 	// NeedsTunnel reports that the viewer's clients need their local tunnel, now or after the export has
-	// finished switching from a gateway to the tunnel.
+	// finished switching to the tunnel.
 	NeedsTunnel bool
 
 	cluster       *discovery.Cluster // the exporting cluster
-	sharesNetwork bool               // the viewer is on that cluster's network
+	sharesNetwork bool               // the viewer is on that cluster's network, and may use it for this export
 }
 
 // Classify returns the kind of the route to an export.
 func (v *View) Classify(export discovery.Candidate) Class {
 	cluster := v.Record(export.Cluster)
 	s := export.Service
+	isDirectForbidden := s.NoDirect && !s.Switching // a switch gives clients time to get their virtual IP
 	c := Class{
 		Entry:         Gateway,
 		Gateways:      cluster.GatewaysFor(s),
 		cluster:       cluster,
-		sharesNetwork: cluster.SharesNetwork(v.viewer.Network),
+		sharesNetwork: cluster.SharesNetwork(v.viewer.Network) && !isDirectForbidden,
 	}
 	if s.Tunnel {
 		c.Entry = Tunnel
@@ -53,7 +54,8 @@ func (v *View) Classify(export discovery.Candidate) Class {
 		c.Kind = c.Entry
 	}
 
-	c.NeedsTunnel = !isLocal && c.Kind != Direct && s.AcceptsTunnel() && len(cluster.Tunnel) > 0
+	staysDirect := c.Kind == Direct && !s.NoDirect
+	c.NeedsTunnel = !isLocal && !staysDirect && s.AcceptsTunnel() && len(cluster.Tunnel) > 0
 	return c
 }
 

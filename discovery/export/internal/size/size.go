@@ -95,7 +95,8 @@ func OfService(s *discovery.Service) int {
 	}
 
 	// Most records lack the remaining fields.
-	n += ofFlags(s.ProxyNoTLVs, s.OwnPods, s.ManualEndpoints, s.PerRequest) + ofImported(s.Imported) + ofPods(s.Pods)
+	n += ofFlags(s.ProxyHeader == discovery.ProxyNoTLVs, s.OwnPods, s.ManualEndpoints, s.PerRequest, s.NoDirect)
+	n += ofImported(s.Imported) + ofPods(s.Pods)
 	if len(s.Clients) > 0 {
 		n += 27 + 2*OfStrings(s.Clients...) // the encoding has them in two lists, with their flags
 	}

@@ -57,7 +57,7 @@ func NewStatus(r *export.Result, sharesNetwork bool) *Status {
 // tunnel, does that.
 func describeEncryption(record *discovery.Service, sharesNetwork bool) string {
 	// Without any endpoint it is not known yet whether a shared network will be used, so the text assumes that it will.
-	mayBeDirect := sharesNetwork && (len(record.Endpoints) > 0 || record.Total() == 0)
+	mayBeDirect := sharesNetwork && !record.NoDirect && (len(record.Endpoints) > 0 || record.Total() == 0)
 	switch {
 	case !record.Tunnel:
 		return "not encrypted by Isthmus"
@@ -74,7 +74,10 @@ type Event struct{ Type, Reason, Message string }
 // Event. conflict describes how remote exports of the same name differ, and joinedBy is a cluster that has begun to export
 // that name. Both may be empty.
 func Events(s *Status, conflict, joinedBy string) []Event {
-	events := []Event{s.reachabilityEvent()}
+	var events []Event
+	if s.Reason != export.ReasonOnlyCilium { // its owner may not want the export, so the note is enough
+		events = append(events, s.reachabilityEvent())
+	}
 	if s.problems != "" {
 		events = append(events, Event{corev1.EventTypeWarning, "ExportProblem", s.problems})
 	}

@@ -59,6 +59,7 @@ Services:
       - Name: sql
         Port: 5432
         Protocol: 1
+      Tunnel: true
   invoices.billing:
     east:
       CheckLocal: true
@@ -85,6 +86,7 @@ Services:
       - Name: stats
         Port: 8125
         Protocol: 2
+      Tunnel: true
   search.shop:
     east:
       ClusterIPs:
