@@ -10,11 +10,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	networkingv1 "k8s.io/api/networking/v1"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 )
 
 // This file builds the local cluster's own record, which tells remote clusters its identity, its locality, its networks,
@@ -30,8 +32,10 @@ func (c *controller) buildClusterRecord() *discovery.Cluster {
 	nodes := filterByType[*corev1.Node](c.kinds.nodes.List())
 	c.syncNetworks(nodes) // before the gateway sets and addNetworks, which use the CIDRs
 	c.platform.Store(new(preflight.PlatformOf(nodes)))
+	c.syncNodeAddresses(nodes)
 	settings := c.source.settings()
 	c.syncExpose(settings.Expose)
+	c.syncCilium(settings.Cilium)
 	c.syncCommonFamily()
 
 	record := settings.record(nodes, c.uid)
@@ -54,6 +58,18 @@ func (c *controller) buildClusterRecord() *discovery.Cluster {
 	}
 	c.local = record
 	return record
+}
+
+// syncCilium applies a change of `import.cilium`, which decides whether Cilium's global Services are exported.
+func (c *controller) syncCilium(isOn bool) {
+	if isOn == c.options.Cilium {
+		return
+	}
+
+	c.options.Cilium = isOn
+	for _, svc := range filterByType[*corev1.Service](c.kinds.services.List()) {
+		c.queue.Add(serviceItem(cache.MetaObjectToName(svc)))
+	}
 }
 
 // clusterName returns the local cluster's name, or "" until it has a record.
@@ -122,19 +138,37 @@ func (c *controller) syncNetworks(nodes []*corev1.Node) {
 	for _, r := range filterByType[*networkingv1.ServiceCIDR](c.kinds.serviceCIDRs.List()) {
 		ranges = append(ranges, r.Spec.CIDRs...)
 	}
-	pods := export.PodNetworks(nodes)
+	podCIDRs := export.PodNetworks(nodes)
 	services := export.Networks(export.ParsePrefixes(ranges))
-	if slices.Equal(pods, c.options.PodCIDRs) && slices.Equal(services, c.options.ServiceCIDRs) {
+	if slices.Equal(podCIDRs, c.options.PodCIDRs) && slices.Equal(services, c.options.ServiceCIDRs) {
 		return
 	}
 
-	c.options.PodCIDRs = pods
+	c.options.PodCIDRs = podCIDRs
 	c.options.ServiceCIDRs = services
 	c.enqueueExported()
 	for key := range c.hosts.objects {
 		c.queue.Add(key)
 	}
-	c.source.log.Debug("local networks", slog.Any("pods", pods), slog.Any("services", services))
+	c.source.log.Debug("local networks", slog.Any("pods", podCIDRs), slog.Any("services", services))
+}
+
+// syncNodeAddresses stores the addresses and Pod CIDRs of each node.
+func (c *controller) syncNodeAddresses(nodes []*corev1.Node) {
+	all := make(map[string]pods.Node, len(nodes))
+	for _, node := range nodes {
+		found := pods.Node{PodCIDRs: export.ParsePrefixes(node.Spec.PodCIDRs)}
+		for _, at := range node.Status.Addresses {
+			if a, err := netip.ParseAddr(at.Address); err == nil { // some are host names
+				found.Addrs = append(found.Addrs, a.Unmap())
+			}
+		}
+		all[node.Name] = found
+	}
+
+	if !reflect.DeepEqual(&all, c.nodeAddresses.Load()) { // readers compare the same map at no cost
+		c.nodeAddresses.Store(&all)
+	}
 }
 
 // addNetworks adds the cluster's CIDRs to its record, so that remote clusters can detect overlaps. A list of more than

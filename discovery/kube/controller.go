@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/pkg/rollout"
 	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
@@ -46,11 +47,12 @@ type controller struct {
 	omitted      atomic.Pointer[omissions] // the records that exceed the cluster's size budget (omitted.go); never nil
 
 	// Results for other goroutines. They are safe to use without mu.
-	ruleUses      atomic.Pointer[[]*istio.Use]       // how much of each Istio routing object applies (rules.go)
-	platform      atomic.Pointer[preflight.Platform] // what the nodes reveal, such as whether some run Windows (cluster.go)
-	backends      sync.Map                           // discovery.Key → routedsvc.Backend: the Pods of a routed Service (backends.go)
-	exposed       sync.Map                           // discovery.Key → *desiredObjects: the gateways to create (expose.go)
-	retiringUntil sync.Map                           // discovery.Key → time.Time: when to delete unused gateways (retirement.go)
+	ruleUses      atomic.Pointer[[]*istio.Use]         // how much of each Istio routing object applies (rules.go)
+	platform      atomic.Pointer[preflight.Platform]   // what the nodes reveal, such as whether some run Windows (cluster.go)
+	nodeAddresses atomic.Pointer[map[string]pods.Node] // by name (cluster.go)
+	backends      sync.Map                             // discovery.Key → routedsvc.Backend: the Pods of a routed Service (backends.go)
+	exposed       sync.Map                             // discovery.Key → *desiredObjects: the gateways to create (expose.go)
+	retiringUntil sync.Map                             // discovery.Key → time.Time: when to delete unused gateways (retirement.go)
 
 	// mu guards all fields below, and is held while an update is built and emitted. Before the first update, Run's goroutine
 	// uses them without mu.

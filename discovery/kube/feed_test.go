@@ -490,3 +490,48 @@ func TestSwitchIsMakeBeforeBreak(t *testing.T) {
 		require.Nil(t, f.get("shop", "web"), "a withdrawal is not delayed")
 	})
 }
+
+// TestClientRulesEndDirectConnections: on a shared network, the Pods stay in the record until clients have their virtual IP.
+func TestClientRulesEndDirectConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := web()
+		svc.Spec.Type = corev1.ServiceTypeClusterIP
+		f := feed(t, []metav1.Object{svc, pods("one")}, withTable, func(cfg *kube.Config) {
+			cfg.Options.SharesNetwork = true
+			cfg.Settings.Cluster.Network = "vpc"
+			cfg.Settings.Cluster.Tunnel = []discovery.Gateway{{Hostname: "tunnel.example", Port: 7947, Kind: discovery.GatewayTunnel}}
+		})
+		after := func(wait time.Duration) string {
+			time.Sleep(wait)
+			synctest.Wait()
+			s := f.get("shop", "web")
+			return fmt.Sprintf("no direct %t, endpoints %d, switching %t", s.NoDirect, len(s.Endpoints), s.Switching)
+		}
+		require.Equal(t, "no direct false, endpoints 1, switching false", after(0))
+
+		svc = svc.DeepCopy()
+		svc.Annotations[export.AnnotationClients] = "east/shop"
+		f.put(svc)
+		require.Equal(t, "no direct true, endpoints 1, switching true", after(4*time.Second))
+		require.Equal(t, "no direct true, endpoints 0, switching true", after(2*time.Second))
+		require.Equal(t, "no direct true, endpoints 0, switching false", after(10*time.Second))
+	})
+}
+
+func TestCiliumFollowsItsSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := web("203.0.113.1")
+		svc.Annotations = map[string]string{export.AnnotationCiliumGlobal: "true"}
+		f := feed(t, []metav1.Object{svc})
+		require.Nil(t, f.get("shop", "web"))
+
+		for _, isOn := range []bool{true, false} {
+			settings := west()
+			settings.Cilium = isOn
+			f.source.Set(settings)
+			time.Sleep(time.Second)
+			synctest.Wait()
+			require.Equal(t, isOn, f.get("shop", "web") != nil)
+		}
+	})
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 )
 
 // This file lets other packages read the cached objects. The results are shared with the cache, and must not be changed.
@@ -69,6 +70,11 @@ func (s *Source) SelectsPods(service discovery.Key) bool {
 // Platform returns what the nodes reveal about the data plane, such as whether some run Windows.
 func (s *Source) Platform() preflight.Platform {
 	return ptr.Deref(s.controller.platform.Load(), preflight.Platform{})
+}
+
+// NodeAddresses returns the addresses and Pod CIDRs of each node, or nil before the initial sync. The caller must not modify them.
+func (s *Source) NodeAddresses() map[string]pods.Node {
+	return ptr.Deref(s.controller.nodeAddresses.Load(), nil)
 }
 
 // Holders returns the addresses of the cluster's nodes and load balancers, each with a description of its holder, such as

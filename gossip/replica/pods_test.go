@@ -98,6 +98,15 @@ func TestTunnelFollowsPods(t *testing.T) {
 	require.Equal(t, contents(source), contents(copied))
 	require.GreaterOrEqual(t, time.Since(copied.State().Confirmed), 59*time.Second, "a heartbeat does not make an old list current")
 
+	perimeter := &pods.Perimeter{
+		Nodes: map[string]pods.Node{"n1": {
+			Addrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, PodCIDRs: []netip.Prefix{netip.MustParsePrefix("fd00::/64")},
+		}},
+		NodeCIDRs: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, ExternalServices: []string{"web.shop"},
+	}
+	source.SetPerimeter(perimeter)
+	eventually(t, "the perimeter", func(try wait.Try) { require.Equal(try, perimeter, copied.Perimeter()) })
+
 	west.SetView(discovery.Viewer{Cluster: "west", KeepIdentities: time.Hour})
 	eventually(t, "the setting", func(try wait.Try) { require.Equal(try, time.Hour, copied.KeepFor()) })
 
@@ -109,6 +118,7 @@ func TestTunnelFollowsPods(t *testing.T) {
 	source.SetState(pods.State{Confirmed: time.Now().Add(-30 * time.Second)})
 	eventually(t, "the changes", func(try wait.Try) { require.Len(try, contents(copied), 12_499) })
 	require.Equal(t, contents(source), contents(copied))
+	require.Equal(t, perimeter, copied.Perimeter())
 
 	west.stop()
 	eventually(t, "the watcher is gone", func(try wait.Try) { require.True(try, s.Stale()) })

@@ -2,6 +2,8 @@ package config
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"strconv"
@@ -18,6 +20,9 @@ type Tunnel struct {
 	Listen    string `yaml:"listen"`    // host:port; "" if this watcher's process has no tunnel
 	Advertise string `yaml:"advertise"` // host:port
 
+	// NodeCIDRs are the sources besides Pods and nodes that may use remote exports, in Kubernetes.
+	NodeCIDRs []string `yaml:"nodeCIDRs"`
+
 	Limits TunnelLimits `yaml:"limits"`
 }
 
@@ -28,7 +33,7 @@ type TunnelLimits struct {
 	UDPFlows              int `yaml:"udpFlows"`
 }
 
-const maxTunnelLimit = 1_000_000
+const maxTunnelLimit, maxNodeCIDRs = 1_000_000, 1000
 
 // Gateways returns the tunnel's address as it is published to remote clusters, nil if the file sets none.
 func (t *Tunnel) Gateways() []discovery.Gateway {
@@ -60,7 +65,14 @@ func (d *decoder) validateTunnel(c *Config) {
 		d.invalid("tunnel.listen", "is for clusters without Kubernetes: remove it, because the Pods of isthmus-tunnel listen")
 	case !standalone && d.isSet("tunnel.limits"):
 		d.invalid("tunnel.limits", "is for clusters without Kubernetes: use the chart value tunnel.limits, or the flags of `isthmus tunnel`")
+	case standalone && d.isSet("tunnel.nodeCIDRs"):
+		d.invalid("tunnel.nodeCIDRs", "is for Kubernetes: remove it, because virtual IPs are only for the clients on this machine")
 	}
+
+	for i, cidr := range t.NodeCIDRs {
+		d.checkString(fmt.Sprintf("tunnel.nodeCIDRs[%d]", i), cidr, validCIDR)
+	}
+	d.checkLength("tunnel.nodeCIDRs", len(t.NodeCIDRs), maxNodeCIDRs)
 	d.checkRange("tunnel.limits.connections", t.Limits.Connections, maxTunnelLimit)
 	d.checkRange("tunnel.limits.connectionsPerService", t.Limits.ConnectionsPerService, maxTunnelLimit)
 	d.checkRange("tunnel.limits.udpFlows", t.Limits.UDPFlows, maxTunnelLimit)
@@ -77,4 +89,12 @@ func (d *decoder) validateTunnel(c *Config) {
 	if t.Advertise == "" && host != "" && len(c.Via) == 0 {
 		t.Advertise = net.JoinHostPort(host, port)
 	}
+}
+
+// validCIDR also accepts an address within the range, as in 10.0.0.1/16. Stored data: chart values may have that form.
+func validCIDR(s string) error {
+	if _, err := netip.ParsePrefix(s); err != nil {
+		return errors.New("is not a CIDR: write one like 198.51.100.0/24 or 2001:db8::/32")
+	}
+	return nil
 }

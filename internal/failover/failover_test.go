@@ -354,6 +354,21 @@ func TestImportRefusals(t *testing.T) {
 	})
 }
 
+func TestExternalImports(t *testing.T) {
+	service := func(namespace, name, value string) *corev1.Service {
+		annotations := map[string]string{export.AnnotationImport: value}
+		return &corev1.Service{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name, Annotations: annotations}}
+	}
+	importers := []*corev1.Service{
+		service("shop", "web", "true"), service("shop", "front", "east.web"), service("shop", "door", "orders"),
+		service("shop", "off", "false"), service("billing", "web", "true"),
+	}
+
+	require.Empty(t, failover.ExternalImports(importers, failover.Options{}))
+	got := failover.ExternalImports(importers, failover.Options{ExternalServices: []string{"shop/*"}})
+	require.Equal(t, []string{"orders.shop", "web.shop"}, got)
+}
+
 func TestImportWaitsUntilTheExportListsItsPods(t *testing.T) {
 	inWest(t, "true", func(t *testing.T, w *west) {
 		w.export("west", "shop", "orders", 0)

@@ -109,20 +109,35 @@ func (r *round) refusal(svc *corev1.Service) finding.Finding {
 // refusal returns why a Service cannot import, or the zero value.
 func refusal(svc *corev1.Service, o Options, hasGateway bool) finding.Finding {
 	name := svc.Namespace + "/" + svc.Name
-	consents := func(pattern string) bool {
-		matches, _ := path.Match(pattern, name)
-		return matches
-	}
 	switch unsupported := preflight.Unsupported(svc); {
 	case unsupported.Code != "":
 		return unsupported
-	case preflight.IsExternal(svc) && !slices.ContainsFunc(o.ExternalServices, consents):
+	case preflight.IsExternal(svc) && !o.allowsExternal(svc):
 		return problem(finding.ImportNeedsConsent, "its node ports, load balancer or external IPs would let clients outside the cluster reach remote clusters",
 			"ask the administrator to add "+name+" to import.externalServices in watcher.yaml")
 	case hasGateway:
 		return problem(finding.ImportRefused, "it is exported through a gateway, so connections from remote clusters could loop", "set "+export.AnnotationGateway+"=tunnel")
 	}
 	return finding.Finding{}
+}
+
+// allowsExternal reports whether import.externalServices lets clients outside the cluster reach remote clusters through a Service.
+func (o Options) allowsExternal(svc *corev1.Service) bool {
+	return slices.ContainsFunc(o.ExternalServices, func(pattern string) bool {
+		matches, _ := path.Match(pattern, svc.Namespace+"/"+svc.Name)
+		return matches
+	})
+}
+
+// ExternalImports returns the sorted names of the services that the Services in import.externalServices import.
+func ExternalImports(importers []*corev1.Service, o Options) (services []string) {
+	for _, svc := range importers {
+		if value, imports := valueOf(svc, o); imports && o.allowsExternal(svc) {
+			services = append(services, string(parseRequest(discovery.MakeKey(svc.Namespace, svc.Name), value).target.Service))
+		}
+	}
+	slices.Sort(services)
+	return slices.Compact(services)
 }
 
 // hasGateway reports whether the local cluster exports a service through a gateway. view is nil until the cluster is known.

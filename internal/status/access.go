@@ -83,6 +83,7 @@ var identityRemedies = map[string]string{
 	access.Unknown:   "check that the clients are Pods outside the host network, and that their kubelet reports new Pods promptly",
 	access.Node:      "move the clients off the host network, and check for masquerading with `isthmus test`",
 	access.Disabled:  "let the watchers list Pods",
+	access.Outside:   "find the clients' addresses in the access log. If they may use remote exports, add them to tunnel.nodeCIDRs",
 }
 
 // checkIdentityGaps reports the clients that have lately waited for their identity, or were refused for lack of one. Only an outdated

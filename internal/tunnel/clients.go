@@ -3,6 +3,7 @@ package tunnel
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -59,6 +60,17 @@ func (i identifier) Identify(ctx context.Context, to proxy.Target, isAlive func(
 
 // Owns implements proxy.Identifier. It reports whether a client's Pod still has an address.
 func (i identifier) Owns(c access.Client, addr netip.Addr) bool { return i.pods.Owns(c, addr) }
+
+// CheckOrigin implements proxy.Identifier. It refuses a host outside the cluster, which would get the cluster's identity.
+func (i identifier) CheckOrigin(ctx context.Context, to proxy.Target) error {
+	addr := to.Client.Addr()
+	if !i.pods.IsStranger(ctx, addr, to.Service, identityWait) {
+		return nil
+	}
+
+	i.gaps.add(report.IdentityGap{Cluster: i.cluster, Cause: access.Outside, Service: to.Service, Refused: true})
+	return fmt.Errorf("%s is neither a Pod nor a node of %s: to let it use remote exports, add its range to tunnel.nodeCIDRs", addr, i.cluster)
+}
 
 // identityWaitFor returns how long a client may wait for its identity, and zero if no client rule of the service depends on it.
 // serverCluster is "" if any cluster may serve the connection.

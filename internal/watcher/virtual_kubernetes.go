@@ -2,11 +2,13 @@ package watcher
 
 import (
 	"context"
+	"reflect"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/config"
@@ -91,7 +93,20 @@ func (v *virtualServices) updateImports(c *config.Config, plan virtual.IPs, tunn
 		NoPodIdentity:    v.pods.State().Disabled,
 		IsRetired:        v.isRetired,
 	}
+	v.updatePerimeter(c, options)
 	return v.imports.Update(options, plan, tunnel)
+}
+
+// updatePerimeter tells the tunnels which clients may use remote exports, if that has changed.
+func (v *virtualServices) updatePerimeter(c *config.Config, options failover.Options) {
+	perimeter := &pods.Perimeter{
+		Nodes:            v.source.NodeAddresses(),
+		NodeCIDRs:        export.ParsePrefixes(c.Tunnel.NodeCIDRs),
+		ExternalServices: failover.ExternalImports(v.imports.Source.Importers(), options),
+	}
+	if !reflect.DeepEqual(perimeter, v.pods.Perimeter()) {
+		v.pods.SetPerimeter(perimeter)
+	}
 }
 
 // makers returns, for each setting, the function from which the source gets the desired objects of a service.
@@ -135,4 +150,5 @@ type objects interface {
 	ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice
 	ImportSlices() []*discoveryv1.EndpointSlice
 	SelectsPods(service discovery.Key) bool
+	NodeAddresses() map[string]pods.Node
 }

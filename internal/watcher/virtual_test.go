@@ -24,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 )
 
 // createdServices are the virtual IPs of a cluster. They are created as soon as somebody looks.
@@ -74,6 +75,8 @@ func (c *createdServices) CreatedServices(string) map[discovery.Key]*corev1.Serv
 }
 
 func (c *createdServices) CreatedChanged() <-chan struct{} { return c.signal.Changed() }
+
+func (c *createdServices) NodeAddresses() map[string]pods.Node { return nil }
 
 func (c *createdServices) Namespace(string) *corev1.Namespace { return nil }
 

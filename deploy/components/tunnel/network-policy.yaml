@@ -18,6 +18,7 @@ spec:
           port: 7947
     # Local Pods, whose connections get this cluster's identity. This excludes hostNetwork Pods and masqueraded
     # traffic: for those, allow the node addresses in your own policy, or with the chart's tunnel.nodeCIDRs.
+    # Hosts that are no nodes also need tunnel.nodeCIDRs in watcher.yaml.
     # There is no port range, because Cilium before 1.16 reads only its first port.
     - from:
         - namespaceSelector: {}

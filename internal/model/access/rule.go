@@ -47,6 +47,9 @@ const (
 	Disabled  = "disabled"
 )
 
+// Outside is why the tunnel keeps a client from remote clusters: it is neither a Pod nor a node. Remote clusters never see this cause.
+const Outside = "outside"
+
 var unidentifiedReasons = map[string]string{
 	Node:      "its address is a node's: it uses the host network, or its traffic is masqueraded",
 	Unknown:   "no running Pod has its address",

@@ -65,6 +65,9 @@ type Index struct {
 	onChange  func(netip.Addr) // may be nil
 	keepFor   atomic.Int64     // a time.Duration
 
+	perimeter   *Perimeter
+	unexplained int // Pods that the perimeter does not explain
+
 	startingSince map[Key]time.Time        // when a starting Pod was first listed; vanished ones have no entry
 	released      map[netip.Addr]time.Time // for reuseWithin after a Pod has lost the address
 	reused        map[string]time.Time     // by node, for scarceFor after a Pod has got such an address
@@ -81,6 +84,7 @@ func NewIndex() *Index {
 	return &Index{
 		pods: map[Key]*Pod{}, byAddr: map[netip.Addr][]*Pod{}, starting: map[string][]*Pod{}, followers: map[chan Change]struct{}{},
 		startingSince: map[Key]time.Time{}, released: map[netip.Addr]time.Time{}, reused: map[string]time.Time{},
+		perimeter: &Perimeter{},
 	}
 }
 
@@ -114,6 +118,8 @@ func (x *Index) apply(c Change) {
 		return
 	}
 	x.recordTimes(before, c)
+	x.countUnexplained(before, -1)
+	x.countUnexplained(c.Pod, 1)
 	if before != nil {
 		delete(x.pods, c.Key)
 		if c.Pod == nil && len(before.Addrs) == 0 {

@@ -23,6 +23,8 @@ type Identifier interface {
 	Identify(ctx context.Context, to Target, isAlive func() bool) access.Client
 	// Owns reports whether a client that was identified still has its address.
 	Owns(access.Client, netip.Addr) bool
+	// CheckOrigin returns why a client must not reach remote clusters as a member of the local one. It may block.
+	CheckOrigin(ctx context.Context, to Target) error
 }
 
 // Authorizer decides which clients may use a service, before the Gate names its servers. It must not block.
@@ -90,6 +92,23 @@ func (t *Tunnel) admitClient(to Target) (release func(), _ error) {
 		}
 	}
 	return t.acquire(directionOut, t.id.Cluster, to)
+}
+
+// checkOrigin returns why the client must not use a cluster. The Identifier is asked once, and only for a remote cluster, so that
+// a connection to a local server does not wait for it.
+func (o *opening) checkOrigin(ctx context.Context, cluster string) error {
+	if o.t.cfg.Identifier == nil || cluster == o.t.id.Cluster {
+		return nil
+	}
+	if !o.isOriginChecked {
+		entry := o.request.Target
+		if o.upstream != nil {
+			entry.Service = o.upstream.Entry
+		}
+		o.isOriginChecked = true
+		o.originErr = o.t.cfg.Identifier.CheckOrigin(ctx, entry)
+	}
+	return o.originErr
 }
 
 // cancelledContext makes newTrace take only what is known about a client already.

@@ -153,6 +153,9 @@ type opening struct {
 	upstream *Upstream // nil unless the caller has chosen the cluster
 	early    *link.Early
 	began    time.Time
+
+	isOriginChecked bool
+	originErr       error // the result of that check
 }
 
 // connect tries the clusters again and again while none can be reached, as a client's kernel repeats its SYN. It gives
@@ -210,6 +213,13 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) tryResult {
 	allServersDown, wasDenied := true, false
 	for i, addrs := range clusters {
 		cluster := addrs[0].Cluster
+		if err := o.checkOrigin(ctx, cluster); err != nil {
+			lastRefusal = tryResult{kind: resultRefused, cluster: cluster, response: link.Response{Denied: true, Reason: err.Error()}}
+			allServersDown = false
+			wasDenied = true
+			continue
+		}
+
 		attempt := o.beginAttempt(cluster)
 		isLast := i == len(clusters)-1
 		result := o.tryCluster(ctx, addrs, isLast)

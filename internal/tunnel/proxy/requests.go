@@ -43,6 +43,8 @@ type Upstream struct {
 	IsPatient bool
 	// Pinned means that a rule has chosen the cluster, instead of the routing policy.
 	Pinned bool
+	// Entry is the service to which the client has connected. A rule may have sent its request to another one.
+	Entry string
 }
 
 func (u *Upstream) hasAlternative() bool { return u != nil && u.HasAlternative }

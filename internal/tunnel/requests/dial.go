@@ -97,6 +97,7 @@ func (p *pool) open(b *Backend, wanted netip.AddrPort, kind dialKind) (*upstream
 			HasAlternative: kind == dialOptional,
 			IsPatient:      kind == dialPatient,
 			Pinned:         b.Pinned,
+			Entry:          p.client.target.Service,
 		},
 	}, nil) // no early data
 	if err != nil {

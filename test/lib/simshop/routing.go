@@ -130,6 +130,8 @@ type identifier struct{}
 
 func (identifier) Owns(access.Client, netip.Addr) bool { return true }
 
+func (identifier) CheckOrigin(context.Context, proxy.Target) error { return nil }
+
 func (identifier) Identify(_ context.Context, to proxy.Target, _ func() bool) access.Client {
 	return access.Client{Namespace: "shop", ServiceAccount: "client", Pod: "client-" + to.Client.Addr().String()}
 }

@@ -59,6 +59,13 @@ func (i identifying) Identify(ctx context.Context, to proxy.Target, isAlive func
 // benchPolicy also admits the measurements that connect from other addresses.
 var benchPolicy = access.Policy{Rules: []string{"*/shop/api", access.AnyCluster}}
 
+func (i identifying) CheckOrigin(ctx context.Context, to proxy.Target) error {
+	if i.IsStranger(ctx, to.Client.Addr(), to.Service, 0) {
+		return proxy.ErrDenied
+	}
+	return nil
+}
+
 func (identifying) Authorize(c access.Client, _ proxy.Target, _ bool) access.Decision {
 	return benchPolicy.Decide(c)
 }
@@ -118,6 +125,8 @@ type aliveCheck struct {
 }
 
 func (a *aliveCheck) Owns(access.Client, netip.Addr) bool { return true }
+
+func (a *aliveCheck) CheckOrigin(context.Context, proxy.Target) error { return nil }
 
 func (a *aliveCheck) Identify(_ context.Context, _ proxy.Target, isAlive func() bool) access.Client {
 	<-a.begin

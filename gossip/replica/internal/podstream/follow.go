@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"time"
 
 	"google.golang.org/grpc"
@@ -64,7 +63,7 @@ func receive(ctx context.Context, conn grpc.ClientConnInterface, index *pods.Ind
 		return err
 	}
 
-	f := follower{index: index, staged: map[pods.Key]*pods.Pod{}}
+	f := follower{index: index, staged: map[pods.Key]*pods.Pod{}, stagedPerimeter: &pods.Perimeter{}}
 	began := time.Now()
 	for {
 		hasHadTime := time.Since(began) >= switchAfter // a new watcher is not to blame for an old list
@@ -79,6 +78,7 @@ func receive(ctx context.Context, conn grpc.ClientConnInterface, index *pods.Ind
 		if err := f.applyPods(update.Pods); err != nil {
 			return err
 		}
+		f.applyPerimeter(update.Perimeter)
 		f.applyState(update)
 	}
 }
@@ -88,7 +88,8 @@ type follower struct {
 	index *pods.Index
 	// staged collects this watcher's Pods while the index keeps the previous watcher's. It is nil once this watcher has
 	// confirmed a newer list. From then on, changes go straight to the index.
-	staged map[pods.Key]*pods.Pod
+	staged          map[pods.Key]*pods.Pod
+	stagedPerimeter *pods.Perimeter
 }
 
 func (f *follower) applyPods(encoded []*wire.Pod) error {
@@ -114,6 +115,17 @@ func (f *follower) applyPods(encoded []*wire.Pod) error {
 	return nil
 }
 
+// applyPerimeter applies a changed perimeter. w is nil if it is unchanged.
+func (f *follower) applyPerimeter(w *wire.Perimeter) {
+	switch {
+	case w == nil:
+	case f.staged != nil:
+		f.stagedPerimeter = decodePerimeter(w)
+	default:
+		f.index.SetPerimeter(decodePerimeter(w))
+	}
+}
+
 // applyState applies what an update says about the whole list: that it is disabled, or when it was last current.
 func (f *follower) applyState(update *wire.PodUpdate) {
 	if update.Disabled {
@@ -132,6 +144,7 @@ func (f *follower) applyState(update *wire.PodUpdate) {
 
 	if f.staged != nil {
 		f.index.Replace(f.staged)
+		f.index.SetPerimeter(f.stagedPerimeter)
 		f.staged = nil
 	}
 	f.index.SetState(pods.State{Confirmed: confirmed})
@@ -152,11 +165,7 @@ func decode(w *wire.Pod) pods.Change {
 	}
 
 	p := pods.Pod{Key: key, ServiceAccount: w.ServiceAccount, Node: w.Node, HostNetwork: w.HostNetwork, MayEnd: w.MayEnd}
-	for _, b := range w.Addrs {
-		if a, ok := netip.AddrFromSlice(b); ok {
-			p.Addrs = append(p.Addrs, a)
-		}
-	}
+	p.Addrs = decodeAddrs(w.Addrs)
 	interned := p.Intern()
 	return pods.Change{Key: interned.Key, Pod: interned}
 }

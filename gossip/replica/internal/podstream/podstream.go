@@ -87,7 +87,15 @@ func (s *Server) sendChanges(stream grpc.ServerStreamingServer[wire.PodUpdate], 
 	defer tick.Stop()
 
 	update := &wire.PodUpdate{} // the first one is sent at once, to confirm the list that Watch has sent
+	var sent *pods.Perimeter
 	for {
+		if perimeter := s.Index.Perimeter(); perimeter != sent {
+			if err := stream.Send(encodePerimeter(perimeter)); err != nil {
+				return err
+			}
+			sent = perimeter
+		}
+
 		if err := s.completeUpdate(update, changes); err != nil {
 			return err
 		}
@@ -138,9 +146,7 @@ func encode(c pods.Change) *wire.Pod {
 	w := &wire.Pod{Namespace: c.Key.Namespace, Name: c.Key.Name, Gone: c.Pod == nil}
 	if p := c.Pod; p != nil {
 		w.ServiceAccount, w.Node, w.HostNetwork, w.MayEnd = p.ServiceAccount, p.Node, p.HostNetwork, p.MayEnd
-		for _, a := range p.Addrs {
-			w.Addrs = append(w.Addrs, a.AsSlice())
-		}
+		w.Addrs = encodeAddrs(p.Addrs)
 	}
 	return w
 }
