@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,9 +16,10 @@ func newPKI() *cobra.Command {
 		Short: "Create a root CA and certificates for a clusterset",
 		Long: `Create a root CA and certificates for a clusterset, if you use neither SPIRE nor
 cert-manager. The CA's key can impersonate any cluster: keep it out of the clusters,
-and set --dir to a directory outside any repository, Helm chart or Docker build context.`,
-		Example: `  isthmus pki init --dir ~/.config/isthmus --clusterset prod
-  isthmus pki issue --dir ~/.config/isthmus --cluster west`,
+and out of any repository, Helm chart or Docker build context. The default directory is
+that of "isthmus connect", or ./pki if that has a CA.`,
+		Example: `  isthmus pki init --clusterset prod
+  isthmus pki issue --cluster west`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -31,10 +33,15 @@ func newPKIInit() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "init",
 		Short:   "Create the root CA: ca.crt and ca.key",
-		Example: `  isthmus pki init --dir ~/.config/isthmus --clusterset prod`,
+		Example: `  isthmus pki init --clusterset prod`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f := pki.Dir(dir)
+			isSharedDefault := !cmd.Flags().Changed("dir") && f != localPKI // it may have the CA of any clusterset of this user
+			if _, err := os.Stat(f.CA()); err == nil && force && isSharedDefault {
+				return usage(fmt.Errorf("--force would replace the CA in %s: name that directory with --dir, or another one", dir))
+			}
+
 			if err := f.Init(clusterset, force); err != nil {
 				return usage(err)
 			}
@@ -56,7 +63,7 @@ func newPKIIssue() *cobra.Command {
 		Short: "Issue or renew a cluster's certificates",
 		Long: `Issue or renew a cluster's certificates: CLUSTER-watcher, CLUSTER-agent and CLUSTER-tunnel,
 each as .crt and .key.`,
-		Example: `  isthmus pki issue --dir ~/.config/isthmus --cluster west --days 90`,
+		Example: `  isthmus pki issue --cluster west --days 90`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// RFC 5280 dates end in 9999; more than a century is a typo.
@@ -81,7 +88,7 @@ func newPKISecrets() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "secrets",
 		Short:   "Print a cluster's certificates as Kubernetes Secrets",
-		Example: `  isthmus pki secrets --dir ~/.config/isthmus --cluster west | kubectl --context west apply -f -`,
+		Example: `  isthmus pki secrets --cluster west | kubectl --context west apply -f -`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			text, err := pki.Dir(dir).Secrets(cluster, namespace)
@@ -98,8 +105,15 @@ func newPKISecrets() *cobra.Command {
 	return cmd
 }
 
+// localPKI is used if it has a CA. Stored data: up to c04442a2, it is the default of --dir.
+const localPKI pki.Dir = "pki"
+
 func pkiDirFlag(cmd *cobra.Command, dir *string) {
-	cmd.Flags().StringVar(dir, "dir", "pki", "directory of the root CA and the certificates")
+	byDefault := defaultPKI()
+	if _, err := os.Stat(localPKI.CA()); err == nil {
+		byDefault = string(localPKI)
+	}
+	cmd.Flags().StringVar(dir, "dir", byDefault, "directory of the root CA and the certificates")
 }
 
 // requiredFlag adds a flag that must be given. cobra has such a check, but its error has no
