@@ -56,7 +56,7 @@ func decodeNested(text string) string {
 
 // keysInChartDir leaves keys in deploy/pki, the default of `isthmus pki`, and in other places.
 const keysInChartDir = `
-isthmus pki init --clusterset prod; isthmus pki issue --cluster west; isthmus pki issue --cluster east
+isthmus pki init --clusterset prod --dir pki; isthmus pki issue --cluster west; isthmus pki issue --cluster east
 isthmus pki init --clusterset prod --dir new
 isthmus pki secrets --cluster east >overlays/cluster/secrets.yaml
 isthmus pki secrets --cluster east | tee partner.yaml vendor.yaml vault.yaml values-east.yaml Customer.yaml >secrets.yaml
@@ -126,7 +126,7 @@ func TestHelmPackageHasNoKeys(t *testing.T) {
 	t.Parallel()
 	tool(t, "helm")
 	w := newWorkstation(t)
-	w.do(keysInChartDir, "helm package . -d ~/out", "helm template ~/out/*.tgz --kube-version 1.36.0 --set clusterset=prod,cluster=west")
+	w.do(keysInChartDir, "helm package . -d ~/out", "helm template ~/out/*.tgz --kube-version 1.36.0 --set clusterset=prod,cluster=west,"+withoutOptions)
 	packaged, err := loader.Load(strings.TrimSpace(w.do("ls ~/out/*.tgz")))
 	require.NoError(t, err)
 	var text strings.Builder
@@ -142,7 +142,7 @@ func TestChartRefusesKeys(t *testing.T) {
 	t.Parallel()
 	tool(t, "helm")
 	w := newWorkstation(t)
-	w.do("isthmus pki init --clusterset prod; isthmus pki issue --cluster west")
+	w.do("isthmus pki init --clusterset prod --dir pki; isthmus pki issue --cluster west")
 	for name, command := range map[string]string{
 		"root.txt":            "cat pki/ca.crt pki/ca.key",
 		"base/west.yaml":      "isthmus pki secrets --cluster west",
@@ -151,7 +151,7 @@ func TestChartRefusesKeys(t *testing.T) {
 		"backup":              "tar -cz pki",
 	} {
 		w.do(command + " >" + name)
-		out, err := w.try("helm template . --kube-version 1.36.0 --set clusterset=prod,cluster=west")
+		out, err := w.try("helm template . --kube-version 1.36.0 --set clusterset=prod,cluster=west," + withoutOptions)
 		require.Error(t, err, name)
 		require.Contains(t, out, name+" contains a private key")
 		require.Empty(t, w.keysIn(out), name)

@@ -22,7 +22,10 @@ func TestNotesWarnOfOtherDeletions(t *testing.T) {
 			own, err := loader.Load(chart)
 			require.NoError(t, err)
 			root := own
-			given := map[string]any{"clusterset": "prod", "cluster": "west", "namespace": map[string]any{"create": tt.createsNamespace}}
+			given := map[string]any{
+				"clusterset": "prod", "cluster": "west", "namespace": map[string]any{"create": tt.createsNamespace},
+				"tunnel": map[string]any{"enabled": true}, "podIdentity": true, "importServices": true,
+			}
 			if tt.isSubchart {
 				root = &helmchart.Chart{Metadata: &helmchart.Metadata{Name: "platform"}}
 				root.AddDependency(own)

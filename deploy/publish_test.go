@@ -64,7 +64,7 @@ func TestNameServersMatchKustomize(t *testing.T) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "kustomization.yaml"), []byte(text), 0o600))
 		want := byName(t, nameServerObjects(kustomize(t, dir)))
 
-		values := "clusterset=prod,cluster=west,serviceMonitor.enabled=true," + oneZone
+		values := "clusterset=prod,cluster=west,serviceMonitor.enabled=true," + withoutOptions + "," + oneZone
 		out, err := run(tool(t, "helm"), append([]string{"template", "isthmus", chart, "-n", "isthmus", "--kube-version", "1.36.0", "--set", values}, flags...)...)
 		require.NoError(t, err, out)
 		require.Equal(t, string(mustYAML(t, want)), string(mustYAML(t, byName(t, nameServerObjects(decode(t, out))))))

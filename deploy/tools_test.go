@@ -94,8 +94,11 @@ func helm(t *testing.T, values ...string) (string, error) {
 
 // cluster holds the chart's required values, as in base/watcher.yaml.
 var cluster = []string{
-	"clusterset=prod", "cluster=west", "gossip.join={east.example.net:7946}",
+	"clusterset=prod", "cluster=west", "gossip.join={east.example.net:7946}", withoutOptions,
 }
+
+// withoutOptions are the values that `helm template` requires, all off. A later --set overrides them.
+const withoutOptions = "tunnel.enabled=false,podIdentity=false,importServices=false"
 
 func rendered(t *testing.T, values ...string) []*unstructured.Unstructured {
 	t.Helper()

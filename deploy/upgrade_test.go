@@ -193,12 +193,11 @@ func TestPruneKeepsActiveConfigMaps(t *testing.T) {
 func TestHelmKeepsOldConfigurations(t *testing.T) {
 	t.Parallel()
 	t.Run("defaults", func(t *testing.T) { testHelmKeepsOldConfigurations(t, true) })
-	t.Run("without the tunnel and the strict settings", func(t *testing.T) { testHelmKeepsOldConfigurations(t, false) })
+	t.Run("without the tunnel and the permission", func(t *testing.T) { testHelmKeepsOldConfigurations(t, false) })
 }
 
 // laxValues turn off what an upgrade must not turn on, although it does not repeat these values.
-const laxValues = "tunnel.enabled=false,podIdentity=false,security.isolateNamespaces=false,security.checkLocalClients=false," +
-	"security.closeDenied=false,security.restrictReports=false,security.restrictWatcherReports=false"
+const laxValues = "tunnel.enabled=false,podIdentity=false"
 
 func testHelmKeepsOldConfigurations(t *testing.T, hasDefaults bool) {
 	t.Parallel()
@@ -252,7 +251,6 @@ func testHelmKeepsOldConfigurations(t *testing.T, hasDefaults bool) {
 		upgraded := reads(watchers.Spec.Template).Data["watcher.yaml"]
 		require.Contains(t, upgraded, "latency")
 		require.Equal(t, hasDefaults, strings.Contains(upgraded, "tunnel"), "an upgrade neither adds nor removes the tunnel")
-		require.Equal(t, hasDefaults, strings.Contains(upgraded, "security"), "an upgrade keeps routes and names")
 		require.Equal(t, hasDefaults, grantsPods(t, c), "an upgrade neither adds nor removes access to Pods")
 		require.Contains(t, reads(agents.Spec.Template).Data["Corefile"], "example.com")
 		require.Equal(t, watcherYAML.Data, reads(set.Spec.Template).Data)

@@ -38,7 +38,7 @@ expose: ""
 # Carries traffic between clusters on one encrypted port. Client clusters need it too.
 tunnel:
   # Empty: enabled with expose: tunnel, and in new installations whose gossipService can route to it. An
-  # upgrade keeps the current state, and `helm template` omits it.
+  # upgrade keeps the current state, and `helm template` and Argo CD require a value.
   enabled: null
   # host:port for remote clusters; empty: the port `tunnel` of the Service isthmus-gossip.
   advertise: ""
@@ -55,7 +55,8 @@ tunnel:
   # For each Pod and direction; empty: {connections: 20000, connectionsPerService: 60 % of that, udpFlows: 8192}.
   limits: {}
   # The nodes' addresses, as in [10.0.0.0/16]. The NetworkPolicy admits only Pods, so it needs them if Pod traffic
-  # is masqueraded, and for hostNetwork clients. Anything in these ranges can then connect as this cluster.
+  # is masqueraded, and for hostNetwork clients. The tunnel itself needs them for hosts that are neither Pods nor
+  # nodes. Anything in these ranges can then connect as this cluster.
   nodeCIDRs: []
   priorityClassName: system-cluster-critical
   nodeSelector: {kubernetes.io/os: linux}
@@ -86,7 +87,7 @@ mcs: false
 
 # Lets the watcher list and watch Pods in all namespaces, so that the tunnel knows the namespace and service account
 # of each local client. Without it, these clients match only whole-cluster entries of isthmus.dev/clients. Empty:
-# enabled in new installations. An upgrade keeps the current state, and `helm template` omits it.
+# enabled in new installations. An upgrade keeps the current state, and `helm template` and Argo CD require a value.
 podIdentity: null
 
 # Lets the watcher write EndpointSlices in all namespaces, for Services with the annotation isthmus.dev/import
@@ -99,10 +100,9 @@ gossip:
   # Seeds: host:port of remote watchers. Empty in the first cluster.
   join: []
 
-# Strict settings. One that is not given is on in a new installation, stays as it is
-# in an upgrade, and is off with `helm template`.
+# Strict settings, which are on unless you set them to false:
 #   requireTunnel: true      # all exports use the tunnel unless isthmus.dev/gateway says
-#                            # otherwise. Not turned on with another `expose`
+#                            # otherwise. Off by default with another `expose`
 #   isolateNamespaces: true  # a namespace exports only its own names and Pods
 #   checkLocalClients: true  # a list of clusters in isthmus.dev/clients also applies to local
 #                            # clients that come through the tunnel

@@ -37,10 +37,12 @@ import (
 
 const valuesWithPasswords = `clusterset: prod
 cluster: west
+podIdentity: false
+importServices: false
 via: [hub=hub.example.net:443]
 proxy: {url: "http://me:url-s3cret@proxy.example.net:3128"}
 watcher: {extraEnv: [{name: HTTPS_PROXY, value: "http://me:env-s3cret@proxy.example.net:3128"}]}
-tunnel: {extraEnv: [{name: OTEL_EXPORTER_OTLP_HEADERS, value: x-team=header-s3cret}]}
+tunnel: {enabled: true, extraEnv: [{name: OTEL_EXPORTER_OTLP_HEADERS, value: x-team=header-s3cret}]}
 agent: {extraEnv: [{name: PIN, value: s3cret}]}
 extraObjects:
   - {apiVersion: v1, kind: Secret, metadata: {name: mine}, stringData: {a: object-s3cret}}

@@ -25,6 +25,7 @@ TestChartAgreesWithWatcher keeps both in step.
   "gossip.advertise" $address
   "gossip.join" $address
   "tunnel.advertise" $address
+  "tunnel.nodeCIDRs" $cidr
   "via" (dict "form" (printf "%s(=(%s|\\[[^]]+\\]):%s)?" $label $name $port) "want" "CLUSTER or CLUSTER=HOST:PORT, such as hub=hub.example.net:443")
   "gateways.name" $cluster
   "gateways.zone" $word
@@ -64,7 +65,6 @@ TestChartAgreesWithWatcher keeps both in step.
   {{- $_ := set $forms . $duration }}
 {{- end }}
 {{- range $path, $form := $forms }}{{ include "isthmus.checkForm" (merge (dict "path" $path "rest" (splitList "." $path) "value" $c) $form) }}{{ end }}
-{{- include "isthmus.checkForm" (merge (dict "path" "tunnel.nodeCIDRs" "rest" (list "tunnel" "nodeCIDRs") "value" (pick .Values "tunnel")) $cidr) }}
 {{- include "isthmus.checkDuration" (list "forget" $c.forget "10m" "8760h") }}
 {{- include "isthmus.checkDuration" (list "security.keepIdentities" (dig "security" "keepIdentities" "" $c) "10s" "24h") }}
 {{- include "isthmus.checkDuration" (list "health.interval" (dig "health" "interval" "" $c) "100ms" "1h") }}
@@ -224,7 +224,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- end }}
 {{- if gt (len $names) 4 }}{{ fail "via: give at most 4 relays" }}{{ end }}
 {{- if and .via .relay }}{{ fail "relay: a private cluster cannot relay: remove relay or via" }}{{ end }}
-{{- if and .via .tunnel }}{{ fail "tunnel.advertise: a private cluster is reached through its relays: remove tunnel.advertise or via" }}{{ end }}
+{{- if and .via (dig "tunnel" "advertise" "" .) }}{{ fail "tunnel.advertise: a private cluster is reached through its relays: remove tunnel.advertise or via" }}{{ end }}
 {{- if and .proxy (not .via) }}{{ fail "proxy: is for private clusters: add via: [RELAY], or remove proxy" }}{{ end }}
 {{- with dig "proxy" "url" "" . }}
   {{- if not (regexMatch `^(?i:https?)://(([\w.~!$&'()*+,;=@-]|%[[:xdigit:]]{2})*@)?([^\s/?#@:%\\]+|\[[\w:.%]+\])(:\d*)?/*$` .) }}

@@ -20,8 +20,8 @@ helm.sh/chart: {{ include "isthmus.chart" .root }}
 {{- end }}
 
 {{- /*
-"true" if there is a tunnel. By default, a new installation has one, and an upgrade keeps the current state. `helm
-template` sees no cluster, so it omits the tunnel.
+"true" if there is a tunnel. By default, a new installation has one, and an upgrade keeps the current state.
+Without a cluster, checks.yaml requires the value.
 Stored data: `helm upgrade --reuse-values` has the defaults of the chart that stored them, which may lack `tunnel`.
 */ -}}
 {{- define "isthmus.tunnel" -}}
@@ -37,7 +37,7 @@ Stored data: `helm upgrade --reuse-values` has the defaults of the chart that st
   {{- if $tunnel.enabled }}true{{ end -}}
 {{- else if or (eq (toString .Values.expose) "tunnel") (has "isthmus-tunnel" $there) -}}
   true
-{{- else if and $leads (not (has "isthmus-watcher" $there)) (lookup "v1" "Namespace" "" "kube-system") -}}
+{{- else if and $leads (not (has "isthmus-watcher" $there)) -}}
   true
 {{- end -}}
 {{- end }}
@@ -52,7 +52,7 @@ role that was applied by other means is not the release's: Helm would refuse to 
   {{- if .value }}true{{ end -}}
 {{- else if lookup "apps/v1" "Deployment" .root.Release.Namespace "isthmus-watcher" -}}
   {{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $role) .root.Release.Name }}true{{ end -}}
-{{- else if lookup "v1" "Namespace" "" "kube-system" -}}
+{{- else -}}
   true
 {{- end -}}
 {{- end }}
@@ -75,24 +75,14 @@ role that was applied by other means is not the release's: Helm would refuse to 
 {{- end }}
 
 {{- /*
-`security` of watcher.yaml. By default, a new installation is strict, and an upgrade keeps what the watchers'
-present configuration has. requireTunnel would override any other `expose`, so it goes with the tunnel only. Disabled settings are omitted.
+`security` of watcher.yaml. It states each strict setting, so that none depends on the defaults of the image, which the user chooses.
+requireTunnel would override any other `expose`, so it is the default only with the tunnel.
 */ -}}
 {{- define "isthmus.security" -}}
-{{- $security := dict -}}
-{{- $watchers := lookup "apps/v1" "Deployment" .Release.Namespace "isthmus-watcher" -}}
-{{- if $watchers -}}
-  {{- range $watchers.spec.template.spec.volumes }}{{ with .configMap -}}
-    {{- $text := dig "data" "watcher.yaml" "" (lookup "v1" "ConfigMap" $.Release.Namespace .name) -}}
-    {{- with ($text | fromYaml).security }}{{ $security = . }}{{ end -}}
-  {{- end }}{{ end -}}
-{{- else if lookup "v1" "Namespace" "" "kube-system" -}}
-  {{- $security = dict "requireTunnel" true "isolateNamespaces" true "checkLocalClients" true "closeDenied" true "restrictReports" true "restrictWatcherReports" true -}}
-{{- end -}}
-{{- $security = pick $security "requireTunnel" "isolateNamespaces" "checkLocalClients" "closeDenied" "restrictReports" "restrictWatcherReports" -}}
-{{- if not (and (include "isthmus.tunnel" .) (eq (include "isthmus.expose" .) "tunnel")) }}{{ $_ := unset $security "requireTunnel" }}{{ end -}}
+{{- $security := dict "isolateNamespaces" true "checkLocalClients" true "closeDenied" true "restrictReports" true "restrictWatcherReports" true -}}
+{{- $_ := set $security "requireTunnel" (eq (include "isthmus.expose" .) "tunnel") -}}
 {{- range $name, $value := .Values.security | default dict -}}
-  {{- if $value }}{{ $_ := set $security $name $value }}{{ else }}{{ $_ := unset $security $name }}{{ end -}}
+  {{- if or $value (kindIs "bool" $value) }}{{ $_ := set $security $name $value }}{{ end -}}
 {{- end -}}
 {{- toYaml $security -}}
 {{- end }}
@@ -110,7 +100,9 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{- with include "isthmus.security" . | fromYaml }}{{ $_ := set $c "security" . }}{{ end -}}
 {{- $expose := include "isthmus.expose" . -}}
 {{- if ne $expose "none" }}{{ $_ := set $c "expose" ($v.expose | default $expose) }}{{ end -}}
-{{- with ($v.tunnel | default dict).advertise }}{{ $_ := set $c "tunnel" (dict "advertise" .) }}{{ end -}}
+{{- $tunnel := dict -}}
+{{- range $name := list "advertise" "nodeCIDRs" }}{{ with get ($v.tunnel | default dict) $name }}{{ $_ := set $tunnel $name . }}{{ end }}{{ end -}}
+{{- with $tunnel }}{{ $_ := set $c "tunnel" . }}{{ end -}}
 {{- /* Hosts of Ingresses and routes are names of services there. Reverse zones have none. */ -}}
 {{- $zones := list -}}
 {{- range $v.agent.zones }}{{ if not (regexMatch "^\\.$|/|\\.arpa\\.?$" .) }}{{ $zones = append $zones . }}{{ end }}{{ end -}}

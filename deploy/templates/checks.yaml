@@ -21,3 +21,20 @@ urlParse would repeat a malformed URL in its error.
   {{- fail "proxy.url is malformed, and may contain a password: write http://USER@HOST:PORT, store the password under the key password in a Secret, and set proxy.passwordSecret to its name" -}}
 {{- end -}}
 {{- include "isthmus.checkWatcher" . -}}
+{{- /* Without a cluster, a new installation looks like an upgrade. A default would leave out the tunnel, or grant a permission unasked. */ -}}
+{{- if not (lookup "v1" "Namespace" "" "kube-system") -}}
+  {{- $missing := list -}}
+  {{- if not (kindIs "bool" (.Values.tunnel | default dict).enabled) -}}
+    {{- $missing = append $missing "tunnel.enabled: runs the tunnel, which encrypts traffic between clusters and enforces client rules" -}}
+  {{- end -}}
+  {{- if not (kindIs "bool" .Values.podIdentity) -}}
+    {{- $missing = append $missing "podIdentity: lets the watcher read all Pods, so that client rules can name namespaces and service accounts" -}}
+  {{- end -}}
+  {{- if not (kindIs "bool" .Values.importServices) -}}
+    {{- $missing = append $missing "importServices: lets the watcher write EndpointSlices in all namespaces, so that ordinary names can fail over" -}}
+  {{- end -}}
+  {{- with $missing -}}
+    {{- $remedy := "Set these values to true for a new installation. In an upgrade, false keeps what an earlier chart has left out" -}}
+    {{- fail (printf "the chart cannot see the cluster, as with `helm template` and Argo CD. %s:\n  %s" $remedy (join "\n  " .)) -}}
+  {{- end -}}
+{{- end -}}

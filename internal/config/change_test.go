@@ -34,7 +34,7 @@ func TestChangeDeferredToRestart(t *testing.T) {
 	}{
 		{"seeds and an address", "services: []\ngossip: {advertise: a}", "services: []\ngossip: {advertise: b, join: [c]}", Change{Restart: []string{"gossip.advertise", "gossip.join"}}},
 		{"a source instead of services", list, "source: {manifests: {dir: a}}", Change{Restart: []string{"source", "services"}}},
-		{"services instead of a source", "source: {kubernetes: {}}", list, Change{Restart: []string{"source", "services"}}},
+		{"services instead of a source", "source: {kubernetes: {}}", list, Change{Restart: []string{"source", "services", "security"}}},
 		{"services", "services: []", list, Change{Live: []string{"services"}}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestChangeCoversEveryField(t *testing.T) {
 		Live: []string{"locality", "gateways", "expose", "import", "mcs", "routing", "health"},
 		Restart: []string{
 			"clusterset", "cluster", "network", "source", "gossip.listen", "gossip.advertise", "gossip.join", "gossip.siblings",
-			"tunnel", "tls", "insecure", "forget", "state", "http",
+			"tunnel", "tls", "insecure", "security", "forget", "state", "http",
 		},
 	}, before.ChangeTo(next))
 }

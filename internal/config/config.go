@@ -90,14 +90,15 @@ const maxForget = 365 * 24 * time.Hour
 
 func defaults() *Config {
 	return &Config{
-		Source: Source{Export: ExportDeclared, ProbeNodes: true},
-		Expose: Expose{Type: ExposeNone},
-		Gossip: Gossip{Listen: "0.0.0.0:7946"},
-		Import: Import{MaxVirtualIPs: 1000},
-		Forget: replica.DefaultForget,
-		Health: probe.DefaultHealth(),
-		State:  "/var/lib/isthmus",
-		HTTP:   "127.0.0.1:8080", // metrics and the API need no credentials
+		Source:   Source{Export: ExportDeclared, ProbeNodes: true},
+		Expose:   Expose{Type: ExposeNone},
+		Gossip:   Gossip{Listen: "0.0.0.0:7946"},
+		Import:   Import{MaxVirtualIPs: 1000},
+		Security: defaultSecurity(),
+		Forget:   replica.DefaultForget,
+		Health:   probe.DefaultHealth(),
+		State:    "/var/lib/isthmus",
+		HTTP:     "127.0.0.1:8080", // metrics and the API need no credentials
 	}
 }
 

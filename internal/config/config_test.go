@@ -76,6 +76,9 @@ func TestParseAllFields(t *testing.T) {
 		Forget: 24 * time.Hour, Health: probe.DefaultHealth(),
 		Routing: locality.Routing{Rules: locality.Rules{Order: locality.OrderLocality, Affinity: locality.AffinityNone}},
 		State:   "conf/state", HTTP: "127.0.0.1:8081",
+		Security: Security{
+			IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true, RestrictReports: true, RestrictWatcherReports: true,
+		},
 	}, got)
 }
 
@@ -88,6 +91,7 @@ func TestDefaults(t *testing.T) {
 		Source: Source{Manifests: &ManifestSource{Dir: "west"}, Export: ExportDeclared, ProbeNodes: true}, Expose: Expose{Type: ExposeNone},
 		Gossip: Gossip{Listen: "0.0.0.0:7946"}, Import: Import{MaxVirtualIPs: 1000}, Forget: 24 * time.Hour, Health: probe.DefaultHealth(),
 		State: "/var/lib/isthmus", HTTP: "127.0.0.1:8080",
+		Security: Security{CheckLocalClients: true, CloseDenied: true, RestrictReports: true, RestrictWatcherReports: true},
 	}, got)
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
-// Security has the access settings. New installations get the strict ones, which are off by default because each can change the
-// routes, names or clients of an existing installation.
+// Security has the access settings. The six switches are the strict settings, which the threat model assumes. They are on unless the
+// file says false, except where they can't apply: see validateSecurity.
 type Security struct {
 	// RequireTunnel exports through the tunnel unless a Service names another gateway, and keeps clients of a tunnelled name
 	// from plaintext gateways.
@@ -40,10 +40,22 @@ const maxTrustedNamespaces = 1000
 // The bounds of KeepIdentities. A current list of Pods can be 5 s old.
 const minKeepIdentities, maxKeepIdentities = 10 * time.Second, 24 * time.Hour
 
+func defaultSecurity() Security {
+	return Security{CheckLocalClients: true, CloseDenied: true, RestrictReports: true, RestrictWatcherReports: true}
+}
+
 func (d *decoder) validateSecurity(c *Config) {
 	if c.Security.RequireTunnel && d.noAPIServer(c) && !d.isSet("tunnel") && !c.impliesTunnel() {
 		d.invalid("security.requireTunnel", "needs a tunnel: add tunnel: {}")
 	}
+
+	if !d.isSet("security.requireTunnel") { // it would override any other `expose`
+		c.Security.RequireTunnel = c.Expose.Type == ExposeTunnel
+	}
+	if !d.isSet("security.isolateNamespaces") { // files have no tenants: the administrator writes them all
+		c.Security.IsolateNamespaces = c.Source.Kubernetes != nil
+	}
+
 	for i, name := range c.Security.TrustedNamespaces {
 		d.checkString(fmt.Sprintf("security.trustedNamespaces[%d]", i), name, discovery.ValidLabel)
 	}

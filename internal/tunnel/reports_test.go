@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	restrictReports = "security: {restrictReports: true}\n"
+	openReports = "security: {restrictReports: false, restrictWatcherReports: false}\n"
 	// The sources of requests. A Pod's address is not available here, so another one on loopback stands for it.
 	portForward, otherPod, istioSidecar = "127.0.0.1", "127.0.0.2", "127.0.0.6"
 )
@@ -66,11 +66,12 @@ func (h *hub) awaitStatus(path string, want int) {
 	wait.For(h.t, func(try wait.Try) { require.Equal(try, want, statusOf(try, otherPod, h.http, path)) }, path)
 }
 
-// newRestrictedHub returns a hub whose tunnel has followed its watcher from the default to security.restrictReports.
+// newRestrictedHub returns a hub whose tunnel has followed its watcher from open reports to the default.
 func newRestrictedHub(t *testing.T) *hub {
 	h := newHub(t)
+	h.restart(openReports)
 	h.awaitStatus("/clients", http.StatusOK)
-	h.restart(restrictReports)
+	h.restart("")
 	h.awaitStatus("/clients", http.StatusForbidden)
 	return h
 }
@@ -122,7 +123,7 @@ func TestRestrictedReportsRefusePods(t *testing.T) {
 		h.awaitStatus(path, http.StatusOK)
 	}
 
-	h.restart("") // as after a rollback
+	h.restart(openReports)
 	for _, path := range reportPaths {
 		h.awaitStatus(path, http.StatusOK)
 	}
@@ -233,9 +234,10 @@ func TestTunnelDoesNotForwardToItsReports(t *testing.T) {
 func TestWatcherRestrictsItsReports(t *testing.T) {
 	t.Parallel()
 	h := newHub(t)
-	require.Equal(t, http.StatusOK, statusOf(t, otherPod, h.east.HTTP, "/api/v1/calls"), "as after an upgrade")
+	h.restart(openReports)
+	require.Equal(t, http.StatusOK, statusOf(t, otherPod, h.east.HTTP, "/api/v1/calls"))
 
-	h.restart("security: {restrictWatcherReports: true}\n")
+	h.restart("security: {restrictReports: false}\n")
 	require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, h.east.HTTP, "/api/v1/calls"))
 	require.Equal(t, http.StatusOK, statusOf(t, portForward, h.east.HTTP, "/api/v1/calls"))
 
@@ -276,6 +278,7 @@ spec: {clusterIP: 127.0.0.1, ports: [{name: ordinary, port: %d}, {name: reports,
 // TestProbesNeedAWatchersCertificate: unlike reports, they are closed even without security.restrictReports, and to port-forwards.
 func TestProbesNeedAWatchersCertificate(t *testing.T) {
 	h := newHub(t)
+	h.restart(openReports)
 	h.awaitStatus("/clients", http.StatusOK)
 	response, err := http.Post("http://"+h.http+"/probes", "application/json", strings.NewReader("[]"))
 	require.NoError(t, err)

@@ -11,7 +11,6 @@ image: {repository: registry.example.com/isthmus, tag: v0.1.0}
 tunnel: {enabled: true}
 podIdentity: true
 importServices: true
-security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true, restrictReports: true, restrictWatcherReports: true}
 namespace: {create: true}
 
 dnsForwarding: {enabled: true}

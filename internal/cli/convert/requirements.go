@@ -13,6 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -50,7 +51,10 @@ type watcherConfig struct {
 		VirtualIPs       string
 		ExternalServices []string
 	}
-	Security struct{ RequireTunnel bool }
+	Security struct {
+		RequireTunnel *bool // nil: on if Expose is the tunnel
+		AuditClients  string
+	}
 	Routing  routingConfig
 	Gateways []gatewayEntry
 	Expose   any // a type, or a map with the key loadBalancer or gateway
@@ -183,6 +187,10 @@ func (c *watcherConfig) exportsThroughGateway(svc *corev1.Service) bool {
 	if gateway, isSet := svc.Annotations[export.AnnotationGateway]; isSet {
 		return !strings.EqualFold(strings.TrimSpace(gateway), "tunnel")
 	}
+	namesNamespaces := strings.Contains(svc.Annotations[export.AnnotationClients], "/")
+	if namesNamespaces && c.Security.AuditClients != export.ClientsAll { // such rules imply the tunnel
+		return false
+	}
 
 	isDefault := func(g gatewayEntry) bool {
 		return cmp.Or(g.Name, discovery.DefaultGatewaySet) == discovery.DefaultGatewaySet
@@ -192,7 +200,7 @@ func (c *watcherConfig) exportsThroughGateway(svc *corev1.Service) bool {
 	_, isMap := c.Expose.(map[string]any)
 	isCreated := isMap || !slices.Contains([]string{"", "none", "tunnel"}, expose)
 	hasGateway := hasOwn || isCreated || slices.ContainsFunc(c.Gateways, isDefault)
-	return hasGateway && !c.Security.RequireTunnel
+	return hasGateway && !ptr.Deref(c.Security.RequireTunnel, expose == "tunnel")
 }
 
 // findMissingPermissions returns what the user may not do, of all that the command will. A dry run gets them as notes.

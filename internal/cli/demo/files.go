@@ -93,7 +93,6 @@ source:
 %[3]s
 tunnel: {listen: 127.0.0.1:%[4]d}
 expose: tunnel
-security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}
 tls: {cert: pki/%[2]s-watcher.crt, key: pki/%[2]s-watcher.key, ca: pki/ca.crt}
 state: state/%[2]s
 health: {interval: 500ms, timeout: 500ms, unhealthy: 2}

@@ -46,6 +46,8 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.fillUndecided(all["Values"].(common.Values))
+
 	texts, err := engine.Engine{}.RenderWithContext(context.Background(), chart, all) // without a client, it makes no requests
 	if err != nil {
 		return nil, fmt.Errorf("chart values: %w", err)
@@ -75,6 +77,17 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		return cmp.Or(applyOrder(a.GetKind())-applyOrder(b.GetKind()), strings.Compare(a.GetKind()+a.GetName(), b.GetKind()+b.GetName()))
 	})
 	return objects, nil
+}
+
+// fillUndecided sets the values that the chart requires, because it is rendered without a cluster. The tunnel is undecided until
+// chooseTunnel, and the permissions stay so with --no-tunnel.
+func (c *cluster) fillUndecided(chartValues map[string]any) {
+	if !values.TunnelEnabled.IsSet(chartValues) {
+		values.TunnelEnabled.Set(chartValues, len(c.via()) > 0 || c.isRelay() || c.exposesByTunnel())
+	}
+	for _, p := range permissions {
+		p.Set(chartValues, p.Get(chartValues))
+	}
 }
 
 // applyOrder sorts a namespace before its objects, and the dependencies of Pods before workloads.

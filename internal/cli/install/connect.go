@@ -144,6 +144,7 @@ func (f *fleet) warnOfPlaintext() {
 
 const plaintextWarning = `
 Warning: no tunnel in %s. Traffic to and from there is plaintext, and client rules (isthmus.dev/clients) are not enforced.
+A Service whose rules name namespaces cannot be reached, unless isthmus.dev/gateway names a gateway.
 To add the tunnel, see docs/gateways.md#add-the-tunnel.
 `
 
@@ -180,7 +181,7 @@ func (f *fleet) prepare(redetect bool) error {
 		if err := c.chooseTunnel(); err != nil {
 			return err
 		}
-		if err := f.chooseSecurity(c); err != nil {
+		if err := c.checkSecurity(); err != nil {
 			return &clusterError{c, err}
 		}
 		f.choosePermissions(c)

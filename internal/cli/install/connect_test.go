@@ -245,8 +245,7 @@ func TestDryRun(t *testing.T) {
 		out, err := exec.Command(filepath.Join(helm, "helm"), "template", "isthmus", "../../../deploy",
 			"-n", "isthmus", "--kube-version", f.clusters[0].Version,
 			"--set", "clusterset=prod,cluster=west,expose=tunnel,namespace.create=true,image.repository=example.com/isthmus,image.tag=v1",
-			"--set", "security.restrictWatcherReports=true",
-			"--set", "podIdentity=true,importServices=true,security.requireTunnel=true,security.isolateNamespaces=true,security.checkLocalClients=true,security.closeDenied=true,security.restrictReports=true").CombinedOutput()
+			"--set", "tunnel.enabled=true,podIdentity=true,importServices=true").CombinedOutput()
 		require.NoError(t, err, string(out))
 		charts, err := kubeclient.DecodeObjects(out)
 		require.NoError(t, err)

@@ -193,7 +193,7 @@ func (c *cluster) readWatcherConfig(text string) {
 			key.Copy(c.values, fields)
 		}
 	}
-	if values.RequireTunnel.Get(fields) { // it overrides `expose` and the default gateways
+	if values.RequiresTunnel(fields) { // it overrides `expose` and the default gateways
 		values.ExposeMode.Set(c.values, config.ExposeTunnel)
 	} else {
 		c.foreign.hasDefaultGateways = slices.ContainsFunc(values.Key[[]any]("gateways").Get(fields), isDefaultGateway)

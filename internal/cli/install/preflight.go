@@ -52,7 +52,7 @@ func Check(ctx context.Context, o Options) error {
 
 	for _, c := range f.clusters {
 		c.hasTunnelCert = true // connect would issue it
-		if err := errors.Join(f.moveProxyPassword(c), f.applyNoTunnel(c), c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
+		if err := errors.Join(f.moveProxyPassword(c), f.applyNoTunnel(c), c.chooseTunnel(), c.checkSecurity()); err != nil {
 			return err
 		}
 		if c.foreign == nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -75,9 +74,7 @@ func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
 		return nil
 	}
 
-	own := maps.Clone(c.values)
-	c.omitChosenSecurity(own)
-	kept, _ := securityValues(own)
+	kept, _ := securityValues(c.values)
 	if values.ExposeMode.Get(c.chosen) == "none" { // for the old platform
 		values.Expose.Delete(kept)
 	}

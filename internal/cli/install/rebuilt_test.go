@@ -36,7 +36,7 @@ func TestRebuiltClusterRequiresTunnel(t *testing.T) {
 
 	f, err := prepareRun(t, pkiDir, connectRun{}, nil, east)
 	require.NoError(t, err)
-	require.True(t, values.RequireTunnel.Get(f.clusters[0].values))
+	require.True(t, values.RequiresTunnel(f.clusters[0].values))
 
 	for _, run := range []connectRun{
 		{noTunnel: new(true)},
@@ -99,7 +99,6 @@ expose: tunnel`, string(text))
 	require.Equal(t, []string{"east"}, values.Key[[]string]("import.owners.shop").Get(west.values))
 	require.Equal(t, []string{"south"}, values.DeniedClusters.Get(west.values), "--values overrides the copy")
 	require.Len(t, west.values["revoked"], 1)
-	require.True(t, values.IsolateNamespaces.Get(west.values))
 	require.NotContains(t, tunnelObjects(t, west), "isthmus-pod-identity")
 
 	f.reportRebuilt(west)
@@ -125,7 +124,7 @@ func TestRebuiltClusterKeepsTunnel(t *testing.T) {
 	f, err := prepareRun(t, pkiDir, connectRun{}, nil, east)
 	require.NoError(t, err)
 	require.True(t, f.clusters[0].exposesByTunnel())
-	require.True(t, values.RequireTunnel.Get(f.clusters[0].values))
+	require.True(t, values.RequiresTunnel(f.clusters[0].values))
 
 	for _, run := range []connectRun{{noTunnel: new(true)}, {values: "tunnel: {enabled: false}"}, {values: "expose: nodePort"}} {
 		f, err = prepareRun(t, pkiDir, run, nil)

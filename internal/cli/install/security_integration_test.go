@@ -31,21 +31,13 @@ func TestSecurityDefaults(t *testing.T) {
 	trusting, lenient := strict, strict
 	trusting.TrustedNamespaces = []string{"infra"}
 	lenient.CloseDenied = false
-	partlyStrict := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true}}"}
-	openReports := strict
-	openReports.RestrictReports = false
-	openWatcher, bothOpen := strict, openReports
-	openWatcher.RestrictWatcherReports, bothOpen.RestrictWatcherReports = false, false
-	beforeRestrictWatcher := map[string]string{
-		"values.yaml": "expose: tunnel",
-		"chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, " +
-			"closeDenied: true, restrictReports: true}}",
-	}
-	beforeRestrictReports := map[string]string{
-		"values.yaml": "expose: tunnel",
-		"chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}}",
-	}
-	existing := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
+
+	// What c04442a2 has stored.
+	allOff := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
+	chosenOff := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: false}}"}
+	chosenOn := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true}}"}
+	declined := map[string]string{"values.yaml": "{expose: tunnel, security: {closeDenied: false}}", "chosen.yaml": "expose: tunnel"}
+
 	for name, tt := range map[string]struct {
 		before map[string]string
 		runs   []string // --values
@@ -58,18 +50,13 @@ func TestSecurityDefaults(t *testing.T) {
 		"opted out later":        {nil, []string{"", "security: {requireTunnel: false}", "expose: tunnel"}, isolated},
 		"other expose later":     {nil, []string{"", "expose: nodePort"}, isolated},
 		"back to the tunnel":     {nil, []string{"", "expose: nodePort", "expose: tunnel"}, strict},
-		"security: null":         {nil, []string{"", "security: null"}, strict},
+		"security: null":         {nil, []string{"security: {closeDenied: false}", "security: null"}, strict},
 		"trusted namespace":      {nil, []string{"", "security: {trustedNamespaces: [infra]}"}, trusting},
 		"keeps connections":      {nil, []string{"", "security: {closeDenied: false}"}, lenient},
-		"opens reports":          {nil, []string{"", "security: {restrictReports: false}"}, openReports},
-		"existing, open reports": {beforeRestrictReports, []string{""}, bothOpen},
-		"existing, closes them":  {beforeRestrictReports, []string{"security: {restrictReports: true}"}, openWatcher},
-		"existing, open watcher": {beforeRestrictWatcher, []string{""}, openWatcher},
-		"existing, closes it":    {beforeRestrictWatcher, []string{"security: {restrictWatcherReports: true}"}, strict},
-		"existing, with choices": {partlyStrict, []string{""}, config.Security{RequireTunnel: true, IsolateNamespaces: true}},
-		"existing":               {existing, []string{""}, config.Security{}},
-		"existing, gives expose": {existing, []string{"expose: tunnel"}, config.Security{}},
-		"existing, opted in":     {existing, []string{"security: {requireTunnel: true}"}, config.Security{RequireTunnel: true}},
+		"existing":               {allOff, []string{""}, strict},
+		"existing, chosen off":   {chosenOff, []string{""}, strict},
+		"existing, other expose": {chosenOn, []string{"expose: nodePort"}, isolated},
+		"existing, declined":     {declined, []string{""}, lenient},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pkiDir, data := pki.Dir(t.TempDir()), tt.before

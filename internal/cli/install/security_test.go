@@ -12,23 +12,43 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 )
 
-// TestSecurityWithoutTunnelCertificate: an invitation of a release without tunnels gives no requireTunnel, and connect says so.
-func TestSecurityWithoutTunnelCertificate(t *testing.T) {
-	c, _ := fakeCluster(t, "partner")
-	var out bytes.Buffer
-	f := &fleet{Options: Options{Out: &out, Invitation: &Invitation{Cluster: "partner"}}, clusters: []*cluster{c}}
-	require.NoError(t, c.chooseTunnel())
-	require.NoError(t, f.chooseSecurity(c))
-	require.NoError(t, f.exposeServices(t.Context(), c))
-	require.Equal(t, map[string]any{
-		requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
-		restrictReports: true, restrictWatcher: true,
-	}, c.values[security])
-	require.Contains(t, out.String(), "has no tunnel, so traffic to and from it is not encrypted")
+// TestTunnelIsNotDroppedUnasked: a new cluster that can't have a tunnel would get plaintext gateways instead.
+func TestTunnelIsNotDroppedUnasked(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	const local = "gossipService: {externalTrafficPolicy: Local}"
+	without := map[string]string{"values.yaml": local, "chosen.yaml": "tunnel: {enabled: false}"}
+	beside := map[string]string{"values.yaml": "expose: nodePort", "chosen.yaml": "tunnel: {enabled: true}"}
+	for name, tt := range map[string]struct {
+		before map[string]string
+		run    connectRun
+		want   string // in the error
+	}{
+		"new":                    {nil, connectRun{values: local}, "To connect without encryption and client rules, pass --no-tunnel"},
+		"new, without address":   {nil, connectRun{values: "gossipService: {type: ClusterIP}"}, "set tunnel.advertise"},
+		"new, with --no-tunnel":  {nil, connectRun{values: local, noTunnel: new(true)}, ""},
+		"new, declined by value": {nil, connectRun{values: local + "\ntunnel: {enabled: false}"}, ""},
+		"running without":        {without, connectRun{}, ""},
+		"running with":           {beside, connectRun{values: local}, "set tunnel.enabled: false in --values"},
+		"required, but declined": {nil, connectRun{values: "security: {requireTunnel: true}", noTunnel: new(true)}, "needs a tunnel"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, err := prepareRun(t, pki.Dir(t.TempDir()), tt.run, tt.before)
+			if tt.want != "" {
+				require.ErrorContains(t, err, tt.want)
+				return
+			}
+			require.NoError(t, err)
+			require.False(t, f.clusters[0].hasTunnel())
+		})
+	}
+}
 
-	given := map[string]any{security: map[string]any{requireTunnel: true}}
-	require.NoError(t, c.mergeValues(given, true))
-	require.ErrorContains(t, f.chooseSecurity(c), "security.requireTunnel needs a tunnel")
+func TestInvitationWithoutTunnelCertificate(t *testing.T) {
+	c, _ := fakeCluster(t, "partner")
+	require.ErrorIs(t, c.chooseTunnel(), errNoTunnelCertificate)
+	require.ErrorContains(t, c.chooseTunnel(), "pass --no-tunnel")
 }
 
 func TestPodIdentity(t *testing.T) {
@@ -64,23 +84,4 @@ func TestPodIdentity(t *testing.T) {
 			require.NotContains(t, data["values.yaml"], podIdentity, "permissions are stored in chosen.yaml")
 		})
 	}
-}
-
-// TestNewClusterWithImageOfAnother: a new cluster is strict, also if it gets its image from one that is not.
-func TestNewClusterWithImageOfAnother(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow for the race detector")
-	}
-	west, _ := fakeCluster(t, "west")
-	west.installed = true
-	require.NoError(t, west.restore(map[string]string{"values.yaml": "image: {repository: example.com/isthmus, tag: v1}"}))
-	north, _ := fakeCluster(t, "north")
-	delete(north.values, "image")
-	f := &fleet{Options: Options{Out: t.Output(), PKI: pki.Dir(t.TempDir())}, clusters: []*cluster{north, west}}
-	require.NoError(t, f.prepare(true))
-	objects, err := north.render()
-	require.NoError(t, err)
-
-	got := watcherConfigOf(t, objects).Security
-	require.True(t, got.RestrictReports && got.RestrictWatcherReports && got.CloseDenied, "%+v", got)
 }

@@ -63,7 +63,6 @@ func (s *stored) read(data map[string]string) error {
 		p.Delete(s.chosen)
 	}
 	s.noTunnel = data["noTunnel"] == "true" && !s.hasTunnel() // the user may have edited the values
-	s.restoreSecurity()
 	s.stripPartners()
 	return errors.Join(problems...)
 }
@@ -82,9 +81,10 @@ func legacyChoices(all map[string]any) map[string]any {
 	return chosen
 }
 
-// configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone. So are
-// permissions, even if the user has set them. c04442a2 has the same layout, and needs it after a rollback: it takes security settings in
-// values.yaml for the user's own, and stops adjusting requireTunnel.
+// configMap returns the ConfigMap. A tunnel that only connect has chosen is in chosen.yaml alone. So are permissions, even if the user
+// has set them.
+//
+// Stored data: up to c04442a2, chosen.yaml has a section `security`. The user has not written it, so the defaults apply instead.
 func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	addresses, callers := map[string]string{}, map[string][]string{}
 	for name, peer := range s.peers {
@@ -96,7 +96,6 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 		}
 	}
 	all, choices := s.withPartners(), maps.Clone(s.chosen)
-	s.omitChosenSecurity(all)
 	if values.Tunnel.Has(choices) && reflect.DeepEqual(values.Tunnel.Get(choices), values.Tunnel.Get(all)) {
 		values.Tunnel.Delete(all)
 	}

@@ -4,8 +4,6 @@ package rollout
 
 import (
 	"net/http"
-	"os"
-	"path/filepath"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,21 +12,14 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
-// restrictReports restarts the watchers with security.restrictReports. It then restores their files, as a rollback does.
+// restrictReports restarts the watchers with the default of security.restrictReports. It then restores their files, as a rollback does.
 func (s *site) restrictReports(binary string) {
-	before := map[string]string{}
+	s.configure("security: {restrictWatcherReports: false}\n")
 	for i := range replicas {
-		file := s.pod(trust.Watcher, i) + ".yaml"
-		text, err := os.ReadFile(filepath.Join(s.dir, file))
-		require.NoError(s.t, err)
-		before[file] = string(text)
-		s.write(file, before[file]+"security: {restrictReports: true}\n")
 		s.run(trust.Watcher, i, binary)
 	}
 	s.awaitReports(http.StatusForbidden, "with security.restrictReports")
-	for file, text := range before {
-		s.write(file, text)
-	}
+	s.configure(openReports)
 }
 
 // awaitReports waits until every watcher has the connections of all tunnel Pods, and other clients get a status from these.

@@ -38,7 +38,7 @@ func TestUpgradeAndRollback(t *testing.T) {
 		need.Missing(t, noNamespace)
 	}
 	current, released := cluster.Binary(t), cluster.Previous(t).Binary()
-	west, east := start(t, released)
+	west, east := start(t, released, openReports)
 	west.reaches(east, "at the start")
 	east.reaches(west, "at the start")
 
@@ -74,8 +74,8 @@ func TestUpgradeAndRollback(t *testing.T) {
 	}
 }
 
-// start runs two clusters with one binary.
-func start(t *testing.T, binary string) (west, east *site) {
+// start runs two clusters with one binary, and with further settings in watcher.yaml.
+func start(t *testing.T, binary, settings string) (west, east *site) {
 	require.NoError(t, os.MkdirAll("/run/netns", 0o755))
 	require.NoError(t, syscall.Mount("tmpfs", "/run/netns", "tmpfs", 0, "")) // the Pods' namespaces end with the test's
 	require.NoError(t, os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o600))
@@ -89,7 +89,7 @@ func start(t *testing.T, binary string) (west, east *site) {
 	}
 	for i, s := range sites {
 		other := sites[1-i]
-		s.install(ca, other)
+		s.install(ca, other, settings)
 		s.export(s.name+"-web", other.name, false)
 		s.export(s.name+"-db", other.name, true)
 		s.export(s.name+"-secret", "north", false)

@@ -31,6 +31,7 @@ type site struct {
 	t         *testing.T
 	name, dir string
 	number    int
+	peer      *site
 	kube      *kubetest.Cluster
 	processes map[string]*cluster.Process
 	services  int // exported so far
@@ -50,15 +51,17 @@ func ip(t *testing.T, format string, args ...any) {
 }
 
 // install writes the cluster's files and objects, and creates its Pods' networks.
-func (s *site) install(ca *trust.Authority, peer *site) {
+func (s *site) install(ca *trust.Authority, peer *site, settings string) {
 	t := s.t
 	s.kube.Apply("../../../deploy/base/namespace.yaml", "../../../deploy/base/rbac.yaml", "../../../deploy/components/pod-identity/rbac.yaml")
 	s.kube.WriteKubeconfig(filepath.Join(s.dir, "kubeconfig"), s.kube.Token("isthmus", "isthmus-watcher"))
 	cluster.IssueAll(t, ca, s.name, s.dir, "")
+	s.peer = peer
+	s.configure(settings)
+
 	var ingress []corev1.LoadBalancerIngress
 	for i := range replicas {
 		watcher, agent, pod, podIP := s.addr(trust.Watcher, i), s.addr(trust.Agent, i), s.pod(trust.Tunnel, i), s.addr(trust.Tunnel, i)
-		s.write(s.pod(trust.Watcher, i)+".yaml", fmt.Sprintf(watcherYAML, s.name, watcher, s.addr(trust.Watcher, 1-i), peer.addr(trust.Watcher, 0), peer.addr(trust.Watcher, 1), i))
 		s.write(s.pod(trust.Agent, i)+".conf", fmt.Sprintf(corefile, s.dir, agent, s.addr(trust.Watcher, i), s.addr(trust.Watcher, 1-i), i))
 		ip(t, "addr add %s dev lo", watcher)
 		ip(t, "addr add %s dev lo", agent)
@@ -79,6 +82,15 @@ func (s *site) install(ca *trust.Authority, peer *site) {
 	gossip.Status.LoadBalancer.Ingress = ingress
 	_, err = services.UpdateStatus(t.Context(), gossip, metav1.UpdateOptions{})
 	require.NoError(t, err)
+}
+
+// configure writes the watchers' files, with further settings.
+func (s *site) configure(settings string) {
+	for i := range replicas {
+		own, sibling := s.addr(trust.Watcher, i), s.addr(trust.Watcher, 1-i)
+		text := fmt.Sprintf(watcherYAML, s.name, own, sibling, s.peer.addr(trust.Watcher, 0), s.peer.addr(trust.Watcher, 1), i)
+		s.write(s.pod(trust.Watcher, i)+".yaml", text+settings)
+	}
 }
 
 func (s *site) write(file, text string) {
@@ -176,6 +188,9 @@ health: {interval: 200ms, timeout: 200ms, unhealthy: 10}
 state: state-%[6]d
 http: %[2]s:8080
 `
+
+// openReports lets the test read the reports, although it does not connect from loopback.
+const openReports = "security: {restrictReports: false, restrictWatcherReports: false}\n"
 
 const corefile = `global {
     root %[1]s

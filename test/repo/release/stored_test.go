@@ -39,6 +39,20 @@ subjects: [{kind: ServiceAccount, name: admin, namespace: default}]`)
 				require.NoError(t, err, "isthmus %v\n%s", args, out)
 				return out
 			}
+			invite := func(binary, name string) []byte {
+				if binary == released {
+					return run(binary, "invite", name)
+				}
+
+				// A dry run has installed nothing in which the restriction could be applied, so the exit code is 1.
+				cmd := exec.Command(binary, "invite", name, "--namespaces", "shop", "--allow-all-exports")
+				cmd.Env = append(os.Environ(), "KUBECONFIG="+kubeconfig, "XDG_CONFIG_HOME="+dir)
+				out, err := cmd.Output()
+				var exit *exec.ExitError
+				require.ErrorAs(t, err, &exit)
+				require.Contains(t, string(exit.Stderr), "--namespaces is not active in")
+				return out
+			}
 			values := filepath.Join(dir, "values.yaml")
 			require.NoError(t, os.WriteFile(values, []byte("gossip: {advertise: '192.0.2.1:7946'}\n"), 0o600))
 			connect := []string{"connect", "--image", "example.com/isthmus:v1", "--values", values, "--dry-run", "out"}
@@ -46,12 +60,12 @@ subjects: [{kind: ServiceAccount, name: admin, namespace: default}]`)
 			ca, err := os.ReadFile(filepath.Join(dir, "isthmus", "ca.crt"))
 			require.NoError(t, err)
 
-			require.Contains(t, string(run(tt.reader, "invite", "north")), "west: 192.0.2.1:7946")
+			require.Contains(t, string(invite(tt.reader, "north")), "west: 192.0.2.1:7946")
 			run(tt.reader, append(connect, "--context", "east=x")...)
 			require.Contains(t, read(t, dir, "out/east/isthmus.yaml"), "192.0.2.1:7946")
 			require.Equal(t, string(ca), read(t, dir, "isthmus/ca.crt"))
 
-			require.NoError(t, os.WriteFile(filepath.Join(dir, "partner.yaml"), run(tt.writer, "invite", "partner"), 0o600))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "partner.yaml"), invite(tt.writer, "partner"), 0o600))
 			run(tt.reader, append(connect, "--context", "x", "--invitation", "partner.yaml", "--pki", "empty")...)
 			require.Contains(t, read(t, dir, "out/partner/isthmus.yaml"), "cluster: partner")
 			require.Contains(t, read(t, dir, "out/partner/secrets.yaml"), "isthmus-watcher-tls")

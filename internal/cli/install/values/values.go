@@ -47,14 +47,9 @@ const (
 	Proxy              Key[map[string]any] = "proxy"
 	ProxyURL           Key[string]         = "proxy.url"
 	ProxySecret        Key[string]         = "proxy.passwordSecret"
-	Security           Key[map[string]any] = "security"
 	RequireTunnel      Key[bool]           = "security.requireTunnel"
-	IsolateNamespaces  Key[bool]           = "security.isolateNamespaces"
-	CheckLocalClients  Key[bool]           = "security.checkLocalClients"
-	CloseDenied        Key[bool]           = "security.closeDenied"
-	RestrictReports    Key[bool]           = "security.restrictReports"
-	RestrictWatcher    Key[bool]           = "security.restrictWatcherReports"
 	DefaultClients     Key[string]         = "security.defaultClients"
+	AuditClients       Key[string]         = "security.auditClients"
 	PodIdentity        Key[bool]           = "podIdentity"    // lets watchers read Pods
 	ImportServices     Key[bool]           = "importServices" // lets them write EndpointSlices
 	Import             Key[map[string]any] = "import"
@@ -131,6 +126,14 @@ func (k Key[T]) Copy(to, from map[string]any) {
 
 // Delete removes the value. The mappings above it stay, even if they become empty.
 func (k Key[T]) Delete(in map[string]any) { unstructured.RemoveNestedField(in, k.path()...) }
+
+// RequiresTunnel reports whether security.requireTunnel is on, by its value or by default.
+func RequiresTunnel(values map[string]any) bool {
+	if isOn, given := RequireTunnel.Lookup(values); given {
+		return isOn
+	}
+	return ExposeMode.Get(values) == "tunnel"
+}
 
 // PublicZone is the chart's default, and a top-level domain of the Internet.
 const PublicZone = "global"

@@ -25,3 +25,9 @@ Routing:
   - From: region-west
     To:
     - region-east
+Security:
+  CheckLocalClients: true
+  CloseDenied: true
+  IsolateNamespaces: true
+  RestrictReports: true
+  RestrictWatcherReports: true

@@ -23,3 +23,10 @@ Routing:
   - From: region-west
     To:
     - region-east
+Security:
+  CheckLocalClients: true
+  CloseDenied: true
+  IsolateNamespaces: true
+  RequireTunnel: true
+  RestrictReports: true
+  RestrictWatcherReports: true

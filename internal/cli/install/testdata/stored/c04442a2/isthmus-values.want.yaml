@@ -94,12 +94,7 @@ Values:
       to:
       - region-east
   security:
-    checkLocalClients: true
     closeDenied: false
-    isolateNamespaces: true
-    requireTunnel: true
-    restrictReports: true
-    restrictWatcherReports: true
   tunnel:
     enabled: true
 Version: (devel)
