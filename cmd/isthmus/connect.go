@@ -175,7 +175,7 @@ changed. The command prints the steps for that tool, and exits with 1.`,
 func newInvite() *cobra.Command {
 	var valid time.Duration
 	var namespaces []string
-	var private bool
+	var private, allowsAllExports bool
 	o := kubecmd.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "invite CLUSTER",
@@ -183,11 +183,15 @@ func newInvite() *cobra.Command {
 		Long: `Print an invitation for a cluster that another team administers. It contains that
 cluster's certificates and private keys, so send it over a confidential channel.
 
-With --namespaces, your clusters import that cluster's services only from these
-namespaces, and none of its aliases. This adds an import rule to each cluster that
+Your clusters import that cluster's services only from the namespaces in
+--namespaces, and none of its aliases. This adds an import rule to each cluster that
 connect has recorded in --pki, and to those that you connect later. If one can't be
-updated, the invitation is still printed and the exit code is 1.`,
-		Example: `  isthmus invite partner --namespaces shop,billing >~/partner.yaml
+updated, the invitation is still printed and the exit code is 1.
+
+That cluster can use each of your exports that has no isthmus.dev/clients, unless the
+tunnel enforces security.defaultClients: none in all your clusters. If it does not,
+accept that with --allow-all-exports.`,
+		Example: `  isthmus invite partner --namespaces shop,billing --allow-all-exports >~/partner.yaml
   isthmus connect --context partner --invitation ~/partner.yaml   # run by the partner`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
@@ -196,12 +200,16 @@ updated, the invitation is still printed and the exit code is 1.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("namespaces") {
-				if err := validNamespaces(namespaces); err != nil {
+			if err := validNamespaces(namespaces); err != nil {
+				return usage(err)
+			}
+			o.Out = cmd.ErrOrStderr()
+			if !allowsAllExports { // before Invite replaces any certificates of that name
+				if err := kubecmd.CheckClosed(cmd.Context(), o, args[0]); err != nil {
 					return usage(err)
 				}
 			}
-			o.Out = cmd.ErrOrStderr()
+
 			text, err := kubecmd.Invite(o.PKI, args[0], valid, private)
 			if err != nil {
 				return usage(err)
@@ -214,15 +222,17 @@ updated, the invitation is still printed and the exit code is 1.`,
 	pkiFlag(cmd, (*string)(&o.PKI))
 	cmd.Flags().DurationVar(&valid, "valid", 24*time.Hour, "how long the invitation can be used")
 	cmd.Flags().BoolVar(&private, "private", false, "that cluster accepts no connections, and uses your relays; default: detected when it connects")
-	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil, "the only namespaces in which that cluster may export; '*' lifts an earlier restriction")
-	cmd.Flags().StringVar(&o.Kubeconfig, "kubeconfig", "", "kubeconfig file, for --namespaces; default: $KUBECONFIG, or ~/.kube/config")
+	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil, "the only namespaces in which that cluster may export, or '*' for all (required)")
+	cmd.Flags().BoolVar(&allowsAllExports, "allow-all-exports", false, "accept that the cluster can use all exports without isthmus.dev/clients")
+	cmd.Flags().StringVar(&o.Kubeconfig, "kubeconfig", "", "kubeconfig file; default: $KUBECONFIG, or ~/.kube/config")
 	return cmd
 }
 
-// validNamespaces checks the value of --namespaces. An empty one is an error, because it would restrict nothing.
+// validNamespaces checks the value of --namespaces. It has no default: a partner's Service with the name of one of ours would get a share
+// of its traffic.
 func validNamespaces(names []string) error {
 	if len(names) == 0 {
-		return errors.New("--namespaces is empty: give names such as shop,billing, or '*' for all")
+		return errors.New("--namespaces is missing: give those in which that cluster may export, such as shop,billing, or '*' for all")
 	}
 	for _, name := range names {
 		if err := discovery.ValidLabel(name); err != nil && (name != "*" || len(names) > 1) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -67,10 +68,67 @@ func (f *fleet) exposeServices(ctx context.Context, c *cluster) error {
 		if err != nil {
 			return err
 		}
+		if expose, err = c.withoutPublicNodePorts(expose); err != nil {
+			return err
+		}
 		choose(c, values.Expose, expose)
 	}
-	f.finalizeExpose(c)
+	f.reportExpose(c)
 	return nil
+}
+
+// withoutPublicNodePorts returns the `expose` that connect has chosen, unless that would open node ports on a public address. They
+// ignore the source ranges of load balancers. A running installation then keeps its setting, and a new one needs the user's.
+func (c *cluster) withoutPublicNodePorts(expose any) (any, error) {
+	node, address := c.publicNode()
+	previous := values.Expose.Get(c.previous.values)
+	switch {
+	case node == "" || !opensNodePorts(expose) || opensNodePorts(previous):
+		return expose, nil
+	case previous != nil && previous != tunnel:
+		return previous, nil
+	}
+	return nil, fmt.Errorf("exported Services would get plaintext node ports, and node %s has the public address %s: "+
+		"give all clusters the tunnel (--no-tunnel=false), or pass --expose none. "+
+		"If a firewall protects the nodes, pass --expose nodePort or loadBalancer",
+		node, address)
+}
+
+// opensNodePorts reports whether a value of `expose` gives exported Services node ports.
+func opensNodePorts(expose any) bool {
+	if mode, isMode := expose.(string); isMode {
+		return mode == "nodePort" || mode == "loadBalancer"
+	}
+	hasNodePorts, given := values.ExposeNodePorts.Lookup(map[string]any{string(values.Expose): expose})
+	return expose != nil && (hasNodePorts || !given)
+}
+
+// publicNode returns a node that has a public address, and that address. Both are "" if there is none.
+func (c *cluster) publicNode() (name, address string) {
+	for _, node := range c.Nodes {
+		for _, at := range node.Status.Addresses {
+			if a, err := netip.ParseAddr(at.Address); err == nil && a.IsGlobalUnicast() && !isPrivate(at.Address) { // others are names
+				return node.Name, at.Address
+			}
+		}
+	}
+	return "", ""
+}
+
+// reportExpose says how Services are exposed.
+func (f *fleet) reportExpose(c *cluster) {
+	if values.RequiresTunnel(c.values) {
+		f.report(c, "exported Services use the tunnel, unless isthmus.dev/gateway overrides it. "+
+			"Only clusters of this clusterset that have a tunnel can connect")
+		return
+	}
+
+	f.report(c, "exported Services without a gateway get %s", c.describeExpose())
+	if c.hasTunnel() {
+		f.report(c, "traffic through gateways, node ports and load balancers is not encrypted: security.requireTunnel is off")
+	} else {
+		f.report(c, "has no tunnel, so traffic to and from it is not encrypted, and client rules are not enforced")
+	}
 }
 
 // updateSourceRanges refreshes the load balancers' source ranges, if connect chose them.
@@ -175,13 +233,7 @@ func (c *cluster) describeExpose() string {
 		if hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)) {
 			kind = "an internal load balancer each"
 		}
-		switch ranges := values.ExposeSourceRanges.Get(c.values); {
-		case len(ranges) > 4:
-			return fmt.Sprintf("%s. Only %s and %d other networks can connect", kind, strings.Join(ranges[:3], ", "), len(ranges)-3)
-		case len(ranges) > 0:
-			return fmt.Sprintf("%s. Only %s can connect", kind, strings.Join(ranges, " and "))
-		}
-		return kind + ". Any client that reaches it can connect"
+		return kind + ". " + describeSources(values.ExposeSourceRanges.Get(c.values), opensNodePorts(expose))
 	case string:
 		switch expose {
 		case tunnel:
@@ -193,6 +245,24 @@ func (c *cluster) describeExpose() string {
 		}
 	}
 	return "none, so remote clusters can't connect to them (--expose)"
+}
+
+// describeSources says who can connect to a Service with a load balancer.
+func describeSources(ranges []string, hasNodePorts bool) string {
+	sources := strings.Join(ranges, " and ")
+	if len(ranges) > 4 {
+		sources = fmt.Sprintf("%s and %d other networks", strings.Join(ranges[:3], ", "), len(ranges)-3)
+	}
+
+	switch {
+	case len(ranges) == 0 && hasNodePorts:
+		return "Any client that reaches it or its node ports can connect"
+	case len(ranges) == 0:
+		return "Any client that reaches it can connect"
+	case hasNodePorts:
+		return "It admits only " + sources + ", but its node ports admit any client that reaches a node"
+	}
+	return "Only " + sources + " can connect"
 }
 
 // hasInternalAnnotation reports whether the annotations request an internal load balancer in any known cloud.

@@ -34,20 +34,20 @@ func TestChooseExpose(t *testing.T) {
 	}{
 		{
 			name: "azure", cloud: "azure:///subscriptions/1", balancer: "203.0.113.1", callers: true,
-			want: internal("service.beta.kubernetes.io/azure-load-balancer-internal", "true", ranges), says: "an internal load balancer each. Only 10.9.0.0/16 can connect",
+			want: internal("service.beta.kubernetes.io/azure-load-balancer-internal", "true", ranges), says: "It admits only 10.9.0.0/16, but its node ports admit any client",
 		},
 		{
 			name: "oracle, alone", cloud: "ocid1.instance.oc1", balancer: "203.0.113.1",
-			want: internal("service.beta.kubernetes.io/oci-load-balancer-internal", "true", nil), says: "an internal load balancer each. Any client that reaches it can connect",
+			want: internal("service.beta.kubernetes.io/oci-load-balancer-internal", "true", nil), says: "an internal load balancer each. Any client that reaches it or its node ports",
 		},
 		{
 			name: "an unknown cloud", cloud: "hcloud://1", balancer: "203.0.113.1", callers: true,
-			want: map[string]any{"loadBalancer": ranges}, says: "a load balancer each. Only 10.9.0.0/16 can connect",
+			want: map[string]any{"loadBalancer": ranges}, says: "a load balancer each. It admits only 10.9.0.0/16, but its node ports",
 		},
 		{name: "an unknown cloud, alone", cloud: "hcloud://1", balancer: "203.0.113.1", want: "none", says: "none"},
 		{
 			name: "MetalLB", balancer: "192.168.1.9", callers: true, change: func(s *corev1.Service) { s.Annotations = map[string]string{"metallb.io/ip-allocated-from-pool": "lan"} },
-			want: map[string]any{"loadBalancer": map[string]any{"sourceRanges": []any{"10.9.0.0/16"}, "nodePorts": false}}, says: "Only 10.9.0.0/16",
+			want: map[string]any{"loadBalancer": map[string]any{"sourceRanges": []any{"10.9.0.0/16"}, "nodePorts": false}}, says: "Only 10.9.0.0/16 can connect",
 		},
 		{
 			name: "Cilium, with IPv6", balancer: "192.168.1.9", callers: true, change: func(s *corev1.Service) {
@@ -58,7 +58,7 @@ func TestChooseExpose(t *testing.T) {
 		},
 		{
 			name: "private ones, invited by others", balancer: "192.168.1.9",
-			want: map[string]any{"loadBalancer": map[string]any{}}, says: "a load balancer each. Any client that reaches it can connect",
+			want: map[string]any{"loadBalancer": map[string]any{}}, says: "a load balancer each. Any client that reaches it or its node ports",
 		},
 		{name: "no load balancers", callers: true, want: "nodePort", says: "node ports. Any client that reaches a node can connect"},
 		{name: "the user's choice", cloud: "aws:///a/i-1", balancer: "203.0.113.1", callers: true, given: "loadBalancer", want: "loadBalancer", says: "from the Internet"},
@@ -117,6 +117,7 @@ func TestChooseExpose(t *testing.T) {
 
 // TestTunnelForNewClusters: others keep the gateways that their clients know, and can connect to services behind tunnels.
 func TestTunnelForNewClusters(t *testing.T) {
+	nodePorts := map[string]string{"values.yaml": "expose: nodePort", "chosen.yaml": "expose: nodePort"}
 	for _, tt := range []struct {
 		name      string
 		last      map[string]string
@@ -132,9 +133,9 @@ func TestTunnelForNewClusters(t *testing.T) {
 		{name: "node ports before", last: map[string]string{"values.yaml": "expose: nodePort", "chosen.yaml": "expose: nodePort"}, want: "nodePort", tunnel: true, says: "node ports"},
 		{name: "none by choice", values: map[string]any{"expose": "none"}, want: "none", tunnel: true, says: "none"},
 		{name: "a change", last: map[string]string{"values.yaml": "expose: nodePort", "chosen.yaml": "expose: nodePort"}, values: map[string]any{"expose": "tunnel"}, want: "tunnel", tunnel: true, says: "the tunnel"},
-		{name: "without a certificate", uncertain: true, want: "nodePort", says: "node ports"},
-		{name: "a load balancer that skips nodes", values: map[string]any{"gossipService": map[string]any{"externalTrafficPolicy": "Local"}}, want: "nodePort", says: "node ports"},
-		{name: "a load balancer of the user's for gossip", values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}}, want: "nodePort", says: "node ports"},
+		{name: "running without a certificate", last: nodePorts, uncertain: true, want: "nodePort", says: "node ports"},
+		{name: "a load balancer that skips nodes", last: nodePorts, values: map[string]any{"gossipService": map[string]any{"externalTrafficPolicy": "Local"}}, want: "nodePort", says: "node ports"},
+		{name: "a load balancer of the user's for gossip", last: nodePorts, values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}}, want: "nodePort", says: "node ports"},
 		{
 			name: "one of the user's for both", values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}, "tunnel": map[string]any{"advertise": "lb.example.net:7947"}},
 			want: "tunnel", tunnel: true, says: "the tunnel",

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
+	"sigs.k8s.io/yaml"
 )
 
 func TestCloudOfMixedNodes(t *testing.T) {
@@ -57,6 +58,7 @@ func TestTunnelIsKept(t *testing.T) {
 		require.NoError(t, west.restore(map[string]string{"values.yaml": "{expose: tunnel, tunnel: {enabled: true}}", "chosen.yaml": "{expose: tunnel, tunnel: {enabled: true}}"}))
 		west.installed, west.hasTunnelCert = true, true
 		north, _ = fakeCluster(t, "north") // Stored data: an invitation of 335541a has no certificate for a tunnel.
+		north.installed = true
 		out = &bytes.Buffer{}
 		f = &fleet{Options: Options{Out: out, Image: "example.com/isthmus:v1", Values: values}, clusters: []*cluster{west, north}, start: time.Now()}
 		require.NoError(t, f.chooseValues(true))
@@ -82,4 +84,52 @@ func TestTunnelIsKept(t *testing.T) {
 
 	west, _, _, _ = later(map[string]any{"tunnel": map[string]any{"enabled": false}})
 	require.Equal(t, "nodePort", west.values["expose"])
+}
+
+// TestNodePortsOnPublicNodes: connect does not put a Service on the Internet, unless the user has said so or it is there already.
+func TestNodePortsOnPublicNodes(t *testing.T) {
+	const restricted = "{loadBalancer: {sourceRanges: [10.9.0.0/16]}}"
+	const withoutNodePorts = "{loadBalancer: {sourceRanges: [10.9.0.0/16], nodePorts: false}}"
+	for _, tt := range []struct {
+		name, node, previous, chosen string
+		want                         string // "": connect stops
+	}{
+		{"private nodes", "10.1.2.3", "null", "nodePort", "nodePort"},
+		{"private IPv6", "fd00::3", "null", "nodePort", "nodePort"},
+		{"node ports", "203.0.113.7", "null", "nodePort", ""},
+		{"public IPv6", "2001:db8::3", "null", "nodePort", ""},
+		{"a load balancer's node ports", "203.0.113.7", "null", restricted, ""},
+		{"a load balancer without", "203.0.113.7", "null", withoutNodePorts, withoutNodePorts},
+		{"no gateways", "203.0.113.7", "null", "none", "none"},
+		{"running with node ports", "203.0.113.7", "nodePort", restricted, restricted},
+		{"running without gateways", "203.0.113.7", "none", restricted, "none"},
+		{"running without node ports", "203.0.113.7", withoutNodePorts, "nodePort", withoutNodePorts},
+		{"leaving the tunnel", "203.0.113.7", "tunnel", "nodePort", ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			parse := func(text string) (expose any) {
+				require.NoError(t, yaml.Unmarshal([]byte(text), &expose))
+				return expose
+			}
+			c, _ := fakeCluster(t, "west", newNode("n", "", corev1.ConditionTrue, internalIP("10.1.2.4"), externalIP(tt.node)))
+			c.previous.values = map[string]any{"expose": parse(tt.previous)}
+
+			got, err := c.withoutPublicNodePorts(parse(tt.chosen))
+			if tt.want == "" {
+				require.ErrorContains(t, err, "node n has the public address "+tt.node)
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, parse(tt.want), got)
+		})
+	}
+}
+
+func TestDryRunStopsOnPublicNodes(t *testing.T) {
+	c, _ := fakeCluster(t, "west", newNode("n", "", corev1.ConditionTrue, externalIP("203.0.113.7")))
+	f := &fleet{Options: Options{Out: t.Output()}, clusters: []*cluster{c}, readOnly: true}
+	require.ErrorContains(t, f.exposeServices(t.Context(), c), "pass --expose nodePort")
+
+	c.values["expose"] = "nodePort"
+	require.NoError(t, f.exposeServices(t.Context(), c))
 }

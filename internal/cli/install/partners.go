@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
@@ -35,18 +37,11 @@ const (
 // partners are the namespaces in which clusters may export, by cluster.
 type partners map[string][]string
 
-// Restrict limits an invited cluster's exports to some namespaces in all clusters of clusters.yaml, and reports each to o.Out. Without
-// namespaces it changes nothing, and prints any existing restriction.
+// Restrict limits an invited cluster's exports to some namespaces in all clusters of clusters.yaml, and reports each to o.Out.
 func Restrict(ctx context.Context, o Options, partner string, namespaces []string) error {
 	restricted, err := readPartners(o.PKI)
 	if err != nil {
 		return err
-	}
-	if len(namespaces) == 0 {
-		if before := restricted[partner]; before != nil {
-			fmt.Fprintf(o.Out, "%s still %s: --namespaces changes that\n", partner, describeRestriction(before))
-		}
-		return nil
 	}
 	restricted[partner] = namespaces
 	text, err := yaml.Marshal(restricted)
@@ -75,6 +70,56 @@ func Restrict(ctx context.Context, o Options, partner string, namespaces []strin
 		return fmt.Errorf("--namespaces is not active in %s: update these clusters before you send the invitation", strings.Join(failed, ", "))
 	}
 	return nil
+}
+
+// CheckClosed returns an error unless each of the user's clusters keeps an invited one from the exports that do not name it.
+func CheckClosed(ctx context.Context, o Options, partner string) error {
+	all, err := readMembers(o.PKI)
+	if err != nil {
+		return err
+	}
+	invited, err := readPartners(o.PKI)
+	if err != nil {
+		return err
+	}
+
+	var causes []string
+	for _, name := range o.PKI.Clusters() {
+		_, isRecorded := all[name]
+		if !isRecorded && name != partner && invited[name] == nil { // such as one that Helm has installed
+			causes = append(causes, fmt.Sprintf("%s: its settings are unknown (it has certificates, but is not in %s)", name, clustersFile))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		o.Contexts = []string{all[name].Context}
+		f, err := openFleet(ctx, o)
+		if err != nil {
+			causes = append(causes, fmt.Sprintf("%s: its settings are unknown (%v)", name, err))
+		} else if cause := whyOpen(f.clusters[0].values); cause != "" {
+			causes = append(causes, name+": "+cause)
+		}
+	}
+
+	if len(causes) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s could use every export without isthmus.dev/clients:\n  %s\n"+
+		"Set security.defaultClients: none and list the clients of each export (docs/access-control.md), or accept that with --allow-all-exports",
+		partner, strings.Join(causes, "\n  "))
+}
+
+// whyOpen returns why any member of the clusterset can use a cluster's unrestricted exports, or "" if none can.
+func whyOpen(chartValues map[string]any) string {
+	defaultClients := cmp.Or(values.DefaultClients.Get(chartValues), export.ClientsAll)
+	switch {
+	case defaultClients != export.ClientsNone: // `namespace` admits a partner too, which can create a namespace of any name
+		return "security.defaultClients is " + defaultClients
+	case cmp.Or(values.AuditClients.Get(chartValues), export.ClientsNone) != export.ClientsNone:
+		return "security.auditClients suspends security.defaultClients"
+	case !values.RequiresTunnel(chartValues):
+		return "security.requireTunnel is off, and only the tunnel enforces security.defaultClients"
+	}
+	return ""
 }
 
 func describeRestriction(namespaces []string) string {

@@ -4,6 +4,7 @@ package install
 
 import (
 	"io"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,6 +13,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
@@ -46,4 +49,16 @@ func TestRestrict(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []part.ImportRule{{Clusters: []string{"partner"}, Namespaces: []string{"shop"}, NoAliases: true}}, got.Import.Rules)
 	require.True(t, got.Security.RequireTunnel, "nothing else changes")
+
+	require.Regexp(t, "east: its settings are unknown .*\n  west: security.defaultClients is all\n", CheckClosed(t.Context(), o, "partner"))
+	require.NoError(t, updateMembers(o.PKI, func(noted map[string]member) { delete(noted, "east") }))
+	values.DefaultClients.Set(f.clusters[0].values, "none")
+	values.ExposeMode.Set(f.clusters[0].values, tunnel)
+	require.NoError(t, f.clusters[0].saveState(t.Context()))
+	require.NoError(t, CheckClosed(t.Context(), o, "partner"))
+
+	for _, name := range []string{"partner", "vendor", "by-helm"} {
+		require.NoError(t, os.WriteFile(o.PKI.Cert(name, trust.Watcher), nil, 0o600))
+	}
+	require.Regexp(t, "clients:\n  by-helm: its settings are unknown .*\nSet", CheckClosed(t.Context(), o, "vendor"))
 }

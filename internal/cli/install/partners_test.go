@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
@@ -36,8 +37,7 @@ func TestPartnerRules(t *testing.T) {
 	own := part.ImportRule{Clusters: []string{"part*"}, Namespaces: []string{"sh*", "blog"}, Services: 5}
 	want := []part.ImportRule{partner(5, "shop"), own}
 	require.Equal(t, want, rules(`import: {rules: [{clusters: ["part*"], namespaces: ["sh*", blog], services: 5}]}`))
-	restrict()
-	require.Equal(t, want, rules(""), "after an invitation without --namespaces")
+	require.Equal(t, want, rules(""), "in a later run")
 	restrict("billing")
 	require.Equal(t, []part.ImportRule{partner(5, noNamespace), own}, rules(""), "the user's rule allows none of them")
 	restrict("*")
@@ -53,5 +53,24 @@ func TestPartnersOfOtherClusters(t *testing.T) {
 	require.NoError(t, f.inheritPartners())
 	for _, c := range f.clusters {
 		require.Equal(t, partners{"partner": {"shop"}}, c.partners())
+	}
+}
+
+func TestWhyOpen(t *testing.T) {
+	for text, want := range map[string]string{
+		"{expose: tunnel}": "security.defaultClients is all",
+		"{expose: tunnel, security: {defaultClients: namespace}}":                   "security.defaultClients is namespace",
+		"{expose: tunnel, security: {defaultClients: none}}":                        "",
+		"{expose: tunnel, security: {defaultClients: none, auditClients: none}}":    "",
+		"{expose: tunnel, security: {defaultClients: none, auditClients: default}}": "security.auditClients",
+		"{expose: tunnel, security: {defaultClients: none, requireTunnel: false}}":  "security.requireTunnel is off",
+		"{expose: nodePort, security: {defaultClients: none}}":                      "security.requireTunnel is off",
+		"{expose: none, security: {defaultClients: none, requireTunnel: true}}":     "",
+	} {
+		var chartValues map[string]any
+		require.NoError(t, yaml.Unmarshal([]byte(text), &chartValues))
+		got := whyOpen(chartValues)
+		require.Contains(t, got, want, text)
+		require.Equal(t, want == "", got == "", text)
 	}
 }

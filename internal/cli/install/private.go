@@ -102,7 +102,7 @@ func (f *fleet) choosePrivate() error {
 }
 
 var errNoRelay = errors.New("a private cluster needs a relay: add a cluster that accepts connections with --context, " +
-	"or ask for an invitation from `isthmus invite --private`")
+	"or ask for an invitation from `isthmus invite` with --private")
 
 func (f *fleet) mayHaveRelay() bool {
 	known, _ := f.knownRelays() // a later step reports the error

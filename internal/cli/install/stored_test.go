@@ -2,6 +2,7 @@ package install
 
 import (
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -74,6 +75,9 @@ func TestStoredInvitation(t *testing.T) {
 
 		c, _ := fakeCluster(t, "unnamed")
 		o := Options{Out: io.Discard, PKI: pki.Dir(t.TempDir()), Image: "example.com/isthmus:v1", Invitation: invitation}
+		if !strings.Contains(invitation.Secrets, "isthmus-tunnel-tls") { // connect asks for this flag
+			o.NoTunnel = new(true)
+		}
 		require.NoError(t, (&fleet{Options: o, clusters: []*cluster{c}}).prepare(true))
 
 		var file struct{ Secrets string }

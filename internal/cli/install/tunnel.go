@@ -109,8 +109,7 @@ func (f *fleet) addTunnel(c *cluster) error {
 		return errors.New("--no-tunnel=false contradicts tunnel.enabled: false in --values: remove one of them")
 	}
 	if !c.private && !c.tunnelReachable() {
-		return errors.New("remote clusters could not reach a tunnel: remove gossipService.externalTrafficPolicy: Local, " +
-			"or set tunnel.advertise for a gossipService of the type ClusterIP")
+		return errTunnelUnreachable
 	}
 
 	c.noTunnel = false
@@ -124,7 +123,11 @@ func (f *fleet) addTunnel(c *cluster) error {
 	return nil
 }
 
-var errNoTunnelCertificate = errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")
+var (
+	errNoTunnelCertificate = errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")
+	errTunnelUnreachable   = errors.New("remote clusters could not reach a tunnel: remove gossipService.externalTrafficPolicy: Local, " +
+		"or set tunnel.advertise for a gossipService of the type ClusterIP")
+)
 
 // hasTunnelCertificate reports whether the cluster has a certificate for a tunnel, or gets one from this command.
 func (c *cluster) hasTunnelCertificate() bool {
@@ -147,8 +150,28 @@ func (c *cluster) chooseTunnel() error {
 	if wanted && !certified {
 		return &clusterError{c, errNoTunnelCertificate}
 	}
-	choose(c, values.TunnelEnabled, wanted || certified && c.tunnelReachable())
+
+	isEnabled := wanted || certified && c.tunnelReachable()
+	runsWithout := c.hasIsthmus() && !c.previous.hasTunnel() // a running installation keeps its choice
+	if !isEnabled && !runsWithout {
+		return &clusterError{c, c.whyNoTunnel()}
+	}
+	choose(c, values.TunnelEnabled, isEnabled)
 	return nil
+}
+
+// whyNoTunnel returns the error for a cluster that can't have the tunnel, although the user has not declined it.
+func (c *cluster) whyNoTunnel() error {
+	cause := errTunnelUnreachable
+	if c.tunnelReachable() {
+		cause = errNoTunnelCertificate
+	}
+
+	decline := "pass --no-tunnel"
+	if c.previous.hasTunnel() { // which that flag does not remove
+		decline = "set tunnel.enabled: false in --values"
+	}
+	return fmt.Errorf("%w. To connect without encryption and client rules, %s", cause, decline)
 }
 
 // tunnelReachable reports whether the values allow remote clusters to reach a tunnel.

@@ -64,6 +64,8 @@ func ParseValues(string, []byte, string) (map[string]any, error) { return nil, E
 
 func CheckWorkloads(context.Context, string, string) []finding.Finding { return nil }
 
+func CheckClosed(context.Context, Options, string) error { return ErrContext }
+
 func Restrict(context.Context, Options, string, []string) error { return ErrContext }
 
 func Drain(context.Context, string, string, kube.DrainState) error { return ErrContext }

@@ -32,6 +32,7 @@ var ErrSameName = install.ErrSameName
 var (
 	Call           = verify.Call
 	Check          = install.Check
+	CheckClosed    = install.CheckClosed
 	CheckWorkloads = kubeclient.CheckWorkloads
 	Connect        = install.Connect
 	ContextOf      = kubeclient.ContextOf

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -49,6 +50,16 @@ func (f Dir) Cert(cluster string, role trust.Role) string {
 // Key returns the file of the key that belongs to Cert.
 func (f Dir) Key(cluster string, role trust.Role) string {
 	return f.path(cluster + "-" + string(role) + ".key")
+}
+
+// Clusters returns the sorted names of the clusters that have certificates.
+func (f Dir) Clusters() (names []string) {
+	suffix := "-" + string(trust.Watcher) + ".crt"
+	files, _ := fs.Glob(os.DirFS(string(f)), "*"+suffix) // only an invalid pattern is an error
+	for _, file := range files {
+		names = append(names, strings.TrimSuffix(file, suffix))
+	}
+	return names
 }
 
 // Init creates a clusterset's root CA. It replaces an existing one only with force, because that invalidates all its certificates.
