@@ -198,7 +198,7 @@ integration: copy tools kube coredns certmanager deploy-tools previous ## test w
 e2e-packages: integration page
 
 # CONTRIBUTING.md says which code each group covers.
-GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|Security
+GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|OutsideHosts|Security
 GROUP_names   := OrdinaryNames
 GROUP_routed  := RoutedServices|RoutingGuides
 GROUP_istio   := Subsets
@@ -208,7 +208,7 @@ GROUP_guides  := ConnectGuides|ServiceGuides|DNSGuides|FleetGuide
 GROUP_fleet   := Connect|FleetFromGit|ArgoCD|HelmInstallation
 GROUP_replace := ReplaceCluster|BackupAndRestore
 GROUP_private := PrivateClusters|PrivatePath
-GROUP_upgrade := UpgradeUnderLoad|PerRequest
+GROUP_upgrade := UpgradeUnderLoad|HelmUpgradeUnderLoad|PerRequest
 GROUP_families := IPFamilies
 GROUP_nodeports := NodePorts
 GROUP_faults  := Clusters

@@ -136,7 +136,7 @@ func TestConnect(t *testing.T) {
 	// The name is east's, and is not kept for the next try.
 	o.runExpectingError(t, "connect --context west --context east=north --image "+f.images.product, "another running cluster is named east", "--context NAME=north")
 	invitation := filepath.Join(f.dir, "partner.yaml")
-	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner")), 0o600))
+	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner --namespaces * --allow-all-exports")), 0o600))
 	partner := *o
 	partner.root = t.TempDir()
 	partner.program = testcluster.Previous(t).Binary()

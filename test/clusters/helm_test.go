@@ -152,10 +152,15 @@ func (s shop) runIn(t *testing.T, c *cluster, script string) string {
 // installRelease returns the chart's notes.
 func (s shop) installRelease(t *testing.T, c *cluster, release, namespace, flags string) string {
 	t.Helper()
+	return s.installChart(t, c, deployDir, release, namespace, flags)
+}
+
+func (s shop) installChart(t *testing.T, c *cluster, chart, release, namespace, flags string) string {
+	t.Helper()
 	return s.runIn(t, c, fmt.Sprintf(`kubectl create namespace %[1]s
 isthmus pki issue --dir "$XDG_CONFIG_HOME/isthmus" --cluster %[2]s
 isthmus pki secrets --dir "$XDG_CONFIG_HOME/isthmus" --cluster %[2]s --namespace %[1]s | kubectl apply --server-side -f -
-helm install %[3]s %[4]s -n %[1]s -f %[5]s/values.yaml --set cluster=%[2]s %[6]s`, namespace, c.name, release, deployDir, s.dir, flags))
+helm install %[3]s %[4]s -n %[1]s -f %[5]s/values.yaml --set cluster=%[2]s %[6]s`, namespace, c.name, release, chart, s.dir, flags))
 }
 
 // followUninstall runs the indented lines of a text, and checks that the cluster works as it did without Isthmus.

@@ -134,7 +134,7 @@ func (f *fleet) copyDeployDir(t testing.TB) {
 	f.edit(t, "overlays/cluster/kustomization.yaml", "registry.example.com/isthmus", name, "newTag: v0.1.0", fmt.Sprintf("newTag: %q", tag))
 	// These clusters test every kind of gateway and of expose, which requireTunnel overrides, and aliases outside their namespaces.
 	// Clusters that connect installs keep the strict settings.
-	f.edit(t, "overlays/cluster/watcher.yaml", "requireTunnel: true", "requireTunnel: false", "isolateNamespaces: true", "trustedNamespaces: [demo, traefik]\n  isolateNamespaces: true")
+	f.edit(t, "overlays/cluster/watcher.yaml", "gossip:", "security: {requireTunnel: false, trustedNamespaces: [demo, traefik]}\ngossip:")
 	f.edit(t, "examples/echo.yaml", "traefik/whoami:v1.11.0", f.images.pod)
 }
 
