@@ -126,7 +126,8 @@ func TestHelmPackageHasNoKeys(t *testing.T) {
 	t.Parallel()
 	tool(t, "helm")
 	w := newWorkstation(t)
-	w.do(keysInChartDir, "helm package . -d ~/out", "helm template ~/out/*.tgz --kube-version 1.36.0 --set clusterset=prod,cluster=west,"+withoutOptions)
+	w.do(keysInChartDir, "helm package . -d ~/out",
+		"helm template ~/out/*.tgz --kube-version 1.36.0 --set clusterset=prod,cluster=west,"+withoutOptions)
 	packaged, err := loader.Load(strings.TrimSpace(w.do("ls ~/out/*.tgz")))
 	require.NoError(t, err)
 	var text strings.Builder

@@ -32,7 +32,8 @@ func newWorkstation(t *testing.T) *workstation {
 	}
 	w := &workstation{t: t, home: t.TempDir(), tracked: strings.Fields(out)}
 	w.clone = filepath.Join(w.home, "isthmus")
-	w.env = append(os.Environ(), "HOME="+w.home, "XDG_CONFIG_HOME=", "PATH="+filepath.Dir(binary)+":"+os.Getenv(toolsEnv)+":"+os.Getenv("PATH"))
+	w.env = append(os.Environ(), "HOME="+w.home, "XDG_CONFIG_HOME=",
+		"PATH="+filepath.Dir(binary)+":"+os.Getenv(toolsEnv)+":"+os.Getenv("PATH"))
 	for _, name := range w.tracked {
 		data, err := os.ReadFile(filepath.Join("..", name))
 		require.NoError(t, err)

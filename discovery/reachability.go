@@ -38,7 +38,8 @@ const RemedyExpose = "let Kubernetes make one (expose in watcher.yaml), or "
 func (c *Cluster) AccessTo(s *Service) Access {
 	gateways := c.GatewaysFor(s)
 	awaitsEndpoints := len(gateways) == 0 && s.Total() == 0
-	if c.Network != "" && !s.NoDirect && (len(s.Endpoints) > 0 || awaitsEndpoints) {
+	mayBeDirect := c.Network != "" && !s.NoDirect
+	if mayBeDirect && (len(s.Endpoints) > 0 || awaitsEndpoints) {
 		return Access{} // clusters on the network reach its endpoints, or will when there are any
 	}
 

@@ -222,8 +222,10 @@ accept that with --allow-all-exports.`,
 	pkiFlag(cmd, (*string)(&o.PKI))
 	cmd.Flags().DurationVar(&valid, "valid", 24*time.Hour, "how long the invitation can be used")
 	cmd.Flags().BoolVar(&private, "private", false, "that cluster accepts no connections, and uses your relays; default: detected when it connects")
-	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil, "the only namespaces in which that cluster may export, or '*' for all (required)")
-	cmd.Flags().BoolVar(&allowsAllExports, "allow-all-exports", false, "accept that the cluster can use all exports without isthmus.dev/clients")
+	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil,
+		"the only namespaces in which that cluster may export, or '*' for all (required)")
+	cmd.Flags().BoolVar(&allowsAllExports, "allow-all-exports", false,
+		"accept that the cluster can use all exports without isthmus.dev/clients")
 	cmd.Flags().StringVar(&o.Kubeconfig, "kubeconfig", "", "kubeconfig file; default: $KUBECONFIG, or ~/.kube/config")
 	return cmd
 }

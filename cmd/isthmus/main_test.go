@@ -161,7 +161,10 @@ func TestCommandLines(t *testing.T) {
 		{"check -c missing.yaml", 1, "isthmus: missing.yaml: cannot be read: no such file or directory: give a file with -c"},
 		{"check --conf missing", 1, "isthmus: missing: cannot be read: no such file or directory: give a Corefile with --conf"},
 		{"pki init", 2, "isthmus: isthmus pki init: --clusterset is missing: name of the clusterset, as in watcher.yaml"},
-		{"pki issue --cluster west --dir pki", 2, "isthmus: open pki/ca.crt: no such file or directory: set --dir to the root CA's directory"},
+		{
+			"pki issue --cluster west --dir pki", 2,
+			"isthmus: open pki/ca.crt: no such file or directory: set --dir to the root CA's directory",
+		},
 		{"pki issue --cluster west --days 0", 2, "isthmus: --days 0: want 1 to 36500"},
 		{"tunnel", 2, "isthmus: isthmus tunnel: --watcher is missing: give the address of this cluster's watchers"},
 		{"tunnel --watcher west:7946 --tls tls.crt,tls.key", 2, "isthmus: isthmus tunnel: --tls: want three files, CERT,KEY,CA, which `isthmus pki` makes"},

@@ -97,7 +97,10 @@ func TestRulesThatImplyTheTunnel(t *testing.T) {
 		{name: "missing Ingress", clients: "west/billing", gateway: "ingress", isTunnel: true, isNoDirect: true},
 		{name: "default", options: export.Options{DefaultClients: "namespace"}},
 		{name: "strict default", options: export.Options{DefaultClients: "none", RequireTunnel: true}, isTunnel: true, isNoDirect: true},
-		{name: "audited default", options: export.Options{DefaultClients: "none", RequireTunnel: true, AuditClients: "default"}, isTunnel: true},
+		{
+			name: "audited default", options: export.Options{DefaultClients: "none", RequireTunnel: true, AuditClients: "default"},
+			isTunnel: true,
+		},
 	} {
 		for _, clusterIP := range []string{"10.96.0.9", corev1.ClusterIPNone} {
 			t.Run(tt.name+"/"+clusterIP, func(t *testing.T) {
@@ -134,7 +137,9 @@ func restrictedInput(clusterIP, clients, gateway string) export.Input {
 		ClusterIP: clusterIP, Selector: map[string]string{"app": "web"}, Ports: []corev1.ServicePort{{Name: "http", Port: 80}},
 	}}
 	svc.Namespace, svc.Name = "shop", "web"
-	svc.Annotations = map[string]string{export.AnnotationExport: "true", export.AnnotationClients: clients, export.AnnotationGateway: gateway}
+	svc.Annotations = map[string]string{
+		export.AnnotationExport: "true", export.AnnotationClients: clients, export.AnnotationGateway: gateway,
+	}
 	maps.DeleteFunc(svc.Annotations, func(_, value string) bool { return value == "" })
 
 	slice := &discoveryv1.EndpointSlice{

@@ -69,7 +69,8 @@ func (i identifier) CheckOrigin(ctx context.Context, to proxy.Target) error {
 	}
 
 	i.gaps.add(report.IdentityGap{Cluster: i.cluster, Cause: access.Outside, Service: to.Service, Refused: true})
-	return fmt.Errorf("%s is neither a Pod nor a node of %s: to let it use remote exports, add its range to tunnel.nodeCIDRs", addr, i.cluster)
+	return fmt.Errorf("%s is neither a Pod nor a node of %s: to let it use remote exports, add its range to tunnel.nodeCIDRs",
+		addr, i.cluster)
 }
 
 // identityWaitFor returns how long a client may wait for its identity, and zero if no client rule of the service depends on it.

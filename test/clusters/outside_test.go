@@ -35,7 +35,8 @@ func TestOutsideHosts(t *testing.T) {
 	out, err := exec.Command("ip", "-n", outside, "route", "add", tunnelPod, "via", node).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	requestFromOutside := func() (string, error) {
-		out, err := exec.Command("ip", "netns", "exec", outside, "curl", "-sS", "--noproxy", "*", "-m", "20", "http://"+listener).CombinedOutput()
+		curl := exec.Command("ip", "netns", "exec", outside, "curl", "-sS", "--noproxy", "*", "-m", "20", "http://"+listener)
+		out, err := curl.CombinedOutput()
 		return string(out), err
 	}
 

@@ -34,11 +34,13 @@ func TestChooseExpose(t *testing.T) {
 	}{
 		{
 			name: "azure", cloud: "azure:///subscriptions/1", balancer: "203.0.113.1", callers: true,
-			want: internal("service.beta.kubernetes.io/azure-load-balancer-internal", "true", ranges), says: "It admits only 10.9.0.0/16, but its node ports admit any client",
+			want: internal("service.beta.kubernetes.io/azure-load-balancer-internal", "true", ranges),
+			says: "It admits only 10.9.0.0/16, but its node ports admit any client",
 		},
 		{
 			name: "oracle, alone", cloud: "ocid1.instance.oc1", balancer: "203.0.113.1",
-			want: internal("service.beta.kubernetes.io/oci-load-balancer-internal", "true", nil), says: "an internal load balancer each. Any client that reaches it or its node ports",
+			want: internal("service.beta.kubernetes.io/oci-load-balancer-internal", "true", nil),
+			says: "an internal load balancer each. Any client that reaches it or its node ports",
 		},
 		{
 			name: "an unknown cloud", cloud: "hcloud://1", balancer: "203.0.113.1", callers: true,
@@ -47,7 +49,8 @@ func TestChooseExpose(t *testing.T) {
 		{name: "an unknown cloud, alone", cloud: "hcloud://1", balancer: "203.0.113.1", want: "none", says: "none"},
 		{
 			name: "MetalLB", balancer: "192.168.1.9", callers: true, change: func(s *corev1.Service) { s.Annotations = map[string]string{"metallb.io/ip-allocated-from-pool": "lan"} },
-			want: map[string]any{"loadBalancer": map[string]any{"sourceRanges": []any{"10.9.0.0/16"}, "nodePorts": false}}, says: "Only 10.9.0.0/16 can connect",
+			want: map[string]any{"loadBalancer": map[string]any{"sourceRanges": []any{"10.9.0.0/16"}, "nodePorts": false}},
+			says: "Only 10.9.0.0/16 can connect",
 		},
 		{
 			name: "Cilium, with IPv6", balancer: "192.168.1.9", callers: true, change: func(s *corev1.Service) {
@@ -58,7 +61,8 @@ func TestChooseExpose(t *testing.T) {
 		},
 		{
 			name: "private ones, invited by others", balancer: "192.168.1.9",
-			want: map[string]any{"loadBalancer": map[string]any{}}, says: "a load balancer each. Any client that reaches it or its node ports",
+			want: map[string]any{"loadBalancer": map[string]any{}},
+			says: "a load balancer each. Any client that reaches it or its node ports",
 		},
 		{name: "no load balancers", callers: true, want: "nodePort", says: "node ports. Any client that reaches a node can connect"},
 		{name: "the user's choice", cloud: "aws:///a/i-1", balancer: "203.0.113.1", callers: true, given: "loadBalancer", want: "loadBalancer", says: "from the Internet"},
@@ -134,8 +138,16 @@ func TestTunnelForNewClusters(t *testing.T) {
 		{name: "none by choice", values: map[string]any{"expose": "none"}, want: "none", tunnel: true, says: "none"},
 		{name: "a change", last: map[string]string{"values.yaml": "expose: nodePort", "chosen.yaml": "expose: nodePort"}, values: map[string]any{"expose": "tunnel"}, want: "tunnel", tunnel: true, says: "the tunnel"},
 		{name: "running without a certificate", last: nodePorts, uncertain: true, want: "nodePort", says: "node ports"},
-		{name: "a load balancer that skips nodes", last: nodePorts, values: map[string]any{"gossipService": map[string]any{"externalTrafficPolicy": "Local"}}, want: "nodePort", says: "node ports"},
-		{name: "a load balancer of the user's for gossip", last: nodePorts, values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}}, want: "nodePort", says: "node ports"},
+		{
+			name: "a load balancer that skips nodes", last: nodePorts,
+			values: map[string]any{"gossipService": map[string]any{"externalTrafficPolicy": "Local"}},
+			want:   "nodePort", says: "node ports",
+		},
+		{
+			name: "a load balancer of the user's for gossip", last: nodePorts,
+			values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}},
+			want:   "nodePort", says: "node ports",
+		},
 		{
 			name: "one of the user's for both", values: map[string]any{"gossipService": map[string]any{"type": "ClusterIP"}, "tunnel": map[string]any{"advertise": "lb.example.net:7947"}},
 			want: "tunnel", tunnel: true, says: "the tunnel",

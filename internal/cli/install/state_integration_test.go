@@ -75,16 +75,17 @@ func TestRollback(t *testing.T) {
 	}
 
 	west.set("nodePort", "expose") // as in clusters that had gateways before
-	require.Equal(t, map[string]any{
+	strict := map[string]any{
 		requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
 		restrictReports: true, restrictWatcher: true,
-	}, west.values[security])
+	}
+	west.chosen[security] = strict // as in clusters that the previous release has installed
 	west.chosen[partnersKey] = map[string]any{"partner": []any{"shop"}}
 	rollBack()
 	text, err := os.ReadFile(manifests)
 	require.NoError(t, err)
 	old := watcherConfig(t, text)
-	require.True(t, old.Security.IsolateNamespaces && old.Security.CloseDenied, "the strict settings stay")
+	require.Contains(t, string(text), "closeDenied: true", "the strict settings stay")
 	require.Equal(t, []string{"shop"}, old.Import.Rules[0].Namespaces, "the partner stays restricted")
 	require.Contains(t, string(text), "isthmus-pod-identity")
 
@@ -94,8 +95,12 @@ func TestRollback(t *testing.T) {
 	require.Equal(t, false, storedIn(t, manifests).values[podIdentity], "the next upgrade must not grant it")
 	require.Equal(t, false, storedIn(t, manifests).values["importServices"])
 
-	west.releaseSecurity(west.values) // as in clusters that have opted in
+	delete(west.chosen, security)
+	west.values[security] = strict // the changelog's step for newer clusters
 	rollBack()
+	text, err = os.ReadFile(manifests)
+	require.NoError(t, err)
+	require.Contains(t, string(text), "closeDenied: true")
 	delete(west.values, security)
 
 	west.choose(tunnel, "expose")

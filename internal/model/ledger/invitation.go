@@ -67,7 +67,8 @@ func (l *Ledger) UseInvitation(cluster string, leaf *x509.Certificate) error {
 		}
 	}
 	if time.Now().After(deadline) && !slices.Contains(now.excused, cluster) {
-		return fmt.Errorf("%w on %s: send a new one with `isthmus invite %s --namespaces …`", ErrInvitation, deadline.Format(time.RFC3339), cluster)
+		return fmt.Errorf("%w on %s: send a new one with `isthmus invite %s --namespaces …`",
+			ErrInvitation, deadline.Format(time.RFC3339), cluster)
 	}
 	_, err := l.Add(invitedPrefix + base64.StdEncoding.EncodeToString(leaf.Raw))
 	if err != nil { // a cluster that works until the deadline, and then silently stops, would be worse

@@ -54,7 +54,10 @@ func TestIsStranger(t *testing.T) {
 			name: "a new Pod from another pool", addr: "10.99.0.2", took: time.Second / 2,
 			before: []func(*pods.Index){add("web", "n1", "", false)}, meanwhile: add("web", "n1", "10.99.0.2", false),
 		},
-		{name: "a Pod that does not start", addr: outside, before: []func(*pods.Index){add("web", "n1", "", false)}, want: true, took: maxWait},
+		{
+			name: "a Pod that does not start", addr: outside, before: []func(*pods.Index){add("web", "n1", "", false)},
+			want: true, took: maxWait,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -62,7 +65,10 @@ func TestIsStranger(t *testing.T) {
 				add("tunnel", "n1", "10.244.1.5", false)(x)
 				x.SetPerimeter(&pods.Perimeter{
 					Nodes: map[string]pods.Node{
-						"n1": {Addrs: []netip.Addr{netip.MustParseAddr("172.16.0.1")}, PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.244.1.0/24")}},
+						"n1": {
+							Addrs:    []netip.Addr{netip.MustParseAddr("172.16.0.1")},
+							PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.244.1.0/24")},
+						},
 						"n2": {},
 					},
 					NodeCIDRs:        []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")},

@@ -179,7 +179,8 @@ func (s *site) request(try wait.Try, replica int, from, name string) string {
 		return ""
 	}
 	if isVirtualIP := addr[1] == 96; isVirtualIP {
-		host, port = s.addr(trust.Tunnel, replica), s.targetPorts(try, host)["TCP"]
+		port = s.targetPorts(try, host)["TCP"]
+		host = s.addr(trust.Tunnel, replica)
 	}
 
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}

@@ -57,7 +57,8 @@ func NewStatus(r *export.Result, sharesNetwork bool) *Status {
 // tunnel, does that.
 func describeEncryption(record *discovery.Service, sharesNetwork bool) string {
 	// Without any endpoint it is not known yet whether a shared network will be used, so the text assumes that it will.
-	mayBeDirect := sharesNetwork && !record.NoDirect && (len(record.Endpoints) > 0 || record.Total() == 0)
+	mayListEndpoints := len(record.Endpoints) > 0 || record.Total() == 0
+	mayBeDirect := sharesNetwork && !record.NoDirect && mayListEndpoints
 	switch {
 	case !record.Tunnel:
 		return "not encrypted by Isthmus"
