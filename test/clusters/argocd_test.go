@@ -40,6 +40,9 @@ func TestArgoCD(t *testing.T) {
 
 	s.withoutErrors(t, func(load) {
 		argo.commit(t, replace(t, values, "importServices: true\n", ""))
+		argo.awaitStatus(t, "the chart cannot see the cluster")
+
+		argo.commit(t, replace(t, values, "importServices: true", "importServices: false"))
 		argo.awaitStatus(t, "pruning confirmation")
 		time.Sleep(10 * time.Second) // for the garbage collector and kube-proxy
 	})

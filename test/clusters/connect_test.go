@@ -135,8 +135,7 @@ func TestConnect(t *testing.T) {
 
 	// The name is east's, and is not kept for the next try.
 	o.runExpectingError(t, "connect --context west --context east=north --image "+f.images.product, "another running cluster is named east", "--context NAME=north")
-	invitation := filepath.Join(f.dir, "partner.yaml")
-	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner --namespaces * --allow-all-exports")), 0o600))
+	invitation := o.invite(t, "partner")
 	partner := *o
 	partner.root = t.TempDir()
 	partner.program = testcluster.Previous(t).Binary()
@@ -175,6 +174,19 @@ func TestConnect(t *testing.T) {
 		})
 	}
 	f.logDuration(t, "disconnected")
+}
+
+// invite returns the file of an invitation without restrictions. The command's report about each cluster is not part of it.
+func (o *operator) invite(t *testing.T, name string) (file string) {
+	t.Helper()
+	cmd := o.command(t.Context(), "invite", name, "--namespaces", "*", "--allow-all-exports")
+	cmd.Stderr = t.Output()
+	text, err := cmd.Output()
+	require.NoError(t, err)
+
+	file = filepath.Join(o.dir, name+".yaml")
+	require.NoError(t, os.WriteFile(file, text, 0o600))
+	return file
 }
 
 // testConnectRebuilt replaces the lost cluster central with what was north, and after its retirement with the first one again.

@@ -55,7 +55,11 @@ func TestConnectGuides(t *testing.T) {
 	subtest("Renew", "certificates.md", s.followRenewal)
 
 	f.rig.mustRun(t, "firewall", "3")
-	subtest("Private", "private-clusters.md", followPrivateCluster)
+	if subtest("Private", "private-clusters.md", followPrivateCluster) {
+		for _, c := range f.clusters[:3] { // the invitation restarts the watchers, and those of edge still need their direct path
+			c.awaitIsthmus(t)
+		}
+	}
 	f.rig.mustRun(t, "proxy-only", "3", proxy)
 	subtest("Proxy", "private-clusters.md", func(g guide) { g.followSection("## Use an HTTP proxy", 1) })
 	subtest("Invite", "connect.md", s.followInvitation)

@@ -55,7 +55,16 @@ func TestOutsideHosts(t *testing.T) {
 			_, err := west.shell("", `kubectl patch node c1-n2 -p '{"spec": {"podCIDR": "`+podCIDR+`", "podCIDRs": ["`+podCIDR+`"]}}'`, "")
 			return err
 		})
-		for _, pod := range []oneShot{{name: "first", namespace: "demo"}, {name: "on-host", namespace: "demo", hostNetwork: true}} {
+
+		// The Pods do not retry, so the node's kube-proxy must know the virtual IP.
+		netns := o.rig.mustRun(t, "netns", "1", "2")
+		awaitOutput(t, address+" . tcp", func() (string, error) {
+			rules, err := exec.Command("ip", "netns", "exec", netns, "nft", "list", "table", "ip", "kube-proxy").CombinedOutput()
+			return string(rules), err
+		})
+
+		// The Pod Security Standard of demo would reject both.
+		for _, pod := range []oneShot{{name: "first", namespace: "default"}, {name: "on-host", namespace: "default", hostNetwork: true}} {
 			connected, err := pod.run(t.Context(), o.fleet, west, address)
 			require.NoError(t, err)
 			require.True(t, connected, pod.name)

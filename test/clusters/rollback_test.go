@@ -57,6 +57,8 @@ func TestHelmUpgradeUnderLoad(t *testing.T) {
 		s.installChart(t, c, filepath.Join(previous.Source, "deploy"), "isthmus", "isthmus", join)
 		join = "--set 'gossip.join={" + c.awaitBalancerAddress(t, "isthmus", "isthmus-gossip") + ":7946}'"
 		c.kubectl(t, "-n isthmus wait --for=condition=Available deployment --all --timeout=4m")
+		c.restartCoreDNS(t) // a Pod that has not reloaded yet would give wrong answers during the upgrade
+		c.awaitRollout(t, "kube-system", "deployment/coredns")
 	}
 	requireNoLoss := s.startUpgradeLoad(t)
 
