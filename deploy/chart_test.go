@@ -52,6 +52,7 @@ func normalize(t *testing.T, object *unstructured.Unstructured) map[string]any {
 			if fields["locality"] == "" {
 				delete(fields, "locality") // as if left out
 			}
+			delete(fields, "security") // only the chart states the defaults. TestStrictSettings compares what applies
 			data["watcher.yaml"] = string(mustYAML(t, fields))
 			require.NoError(t, unstructured.SetNestedStringMap(object.Object, data, "data"))
 		}

@@ -11,7 +11,8 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-const privateWithProxy = "clusterset=prod,cluster=west,via={hub=hub.example.net:443},proxy.url="
+const privateWithProxy = "clusterset=prod,cluster=west,tunnel.enabled=true,podIdentity=false,importServices=false," +
+	"via={hub=hub.example.net:443},proxy.url="
 
 func TestChartRendersProxyPasswordOnlyIntoSecret(t *testing.T) {
 	t.Parallel()

@@ -75,7 +75,7 @@ func TestReadmeHelmCommand(t *testing.T) {
 	m := regexp.MustCompile(`(?m)^    helm install isthmus \. .* --set "(\S+)"$`).FindSubmatch(text)
 	require.NotNil(t, m)
 	values := strings.NewReplacer("$CLUSTER", "west", "$PEER", "198.51.100.1").Replace(string(m[1]))
-	out, err := helm(t, values)
+	out, err := helm(t, values, withoutOptions) // `helm install` needs none of these
 	require.NoError(t, err, out)
 	require.Contains(t, out, "image: registry.example.com/isthmus:v0.1.0\n")
 	require.Contains(t, out, "- 198.51.100.1:7946\n")

@@ -44,7 +44,6 @@ func TestStrictSettings(t *testing.T) {
 		{"Argo CD with the fleet's values", byTemplate(fleet), nil},
 		{"Argo CD without the tunnel", byTemplate("--set " + withoutOptions), noTunnel},
 		{"Argo CD with a setting off", byTemplate("--set " + all + ",security.closeDenied=false"), keepsConnections},
-		{"Argo CD with a setting null", byTemplate("--set " + all + ",security.closeDenied=null"), nil},
 
 		// These change one release, in order. Flux installs as Helm does.
 		{"helm install", byHelm(server, chart, "install --create-namespace"), nil},

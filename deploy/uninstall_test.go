@@ -99,10 +99,7 @@ func TestHelmLifecycle(t *testing.T) {
 		require.NoError(t, err, out)
 		return out
 	}
-	values := []string{"--set", "dnsForwarding.enabled=true"}
-	for _, value := range cluster {
-		values = append(values, "--set", value)
-	}
+	values := []string{"--set", "clusterset=prod,cluster=west,gossip.join={east.example.net:7946},dnsForwarding.enabled=true"}
 	install := append([]string{"install", "isthmus", chart, "--take-ownership"}, values...)
 	for service, want := range map[string]bool{
 		"gossipService.type=NodePort":                                           true,

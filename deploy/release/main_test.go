@@ -146,8 +146,10 @@ func requireChart(t *testing.T) {
 			require.NotContains(t, string(file.Data), "](../")
 		}
 	}
-	values, err := commonutil.ToRenderValues(chart, map[string]any{"clusterset": "prod", "cluster": "west"},
-		common.ReleaseOptions{Namespace: "isthmus"}, nil)
+	given := map[string]any{
+		"clusterset": "prod", "cluster": "west", "tunnel": map[string]any{"enabled": false}, "podIdentity": false, "importServices": false,
+	}
+	values, err := commonutil.ToRenderValues(chart, given, common.ReleaseOptions{Namespace: "isthmus"}, nil)
 	require.NoError(t, err)
 	objects, err := engine.Render(chart, values)
 	require.NoError(t, err)

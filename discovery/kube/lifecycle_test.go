@@ -171,7 +171,12 @@ func TestGatewayLifecycle(t *testing.T) {
 	c := startCluster(t)
 	c.Apply(gatewayCRDs(t)...)
 	log, table := &lines{}, discovery.NewTable()
-	v := publish(t, newSource(t, watcher(c), log.to, func(cfg *kube.Config) { cfg.Settings, cfg.Table = withSets(entries()...), table }), table)
+	configure := func(cfg *kube.Config) {
+		cfg.Settings = withSets(entries()...)
+		cfg.Settings.Cilium = true
+		cfg.Table = table
+	}
+	v := publish(t, newSource(t, watcher(c), log.to, configure), table)
 	v.synced(t)
 	s := &shared{c: c, v: v, log: log}
 	t.Run("rows", func(t *testing.T) {

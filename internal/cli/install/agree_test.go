@@ -139,6 +139,7 @@ func renderWatcherYAML(t *testing.T, c *chart.Chart, text string) (string, error
 	if given["expose"] == nil {
 		given["expose"] = ""
 	}
+	(&cluster{stored: stored{values: given}}).fillUndecided(given) // the chart sees no cluster
 	all, err := commonutil.ToRenderValues(c, given, common.ReleaseOptions{Name: "isthmus", Namespace: namespace}, nil)
 	if err != nil {
 		return "", err

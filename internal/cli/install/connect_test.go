@@ -154,6 +154,7 @@ func TestRepeatedRun(t *testing.T) {
 	o.Values = map[string]any{
 		"gossip":        map[string]any{"advertise": "vpn.example.net:7946", "join": []any{"old.example.net:7946"}},
 		"gossipService": map[string]any{"type": "ClusterIP"},
+		"tunnel":        map[string]any{"advertise": "vpn.example.net:7947"},
 	}
 	f, err = openFleet(t.Context(), o)
 	require.NoError(t, err)

@@ -90,7 +90,9 @@ func newServer(t *testing.T, kube *kubetest.Cluster) server {
 func (s server) create(name string, value int) error {
 	ready, port, portName := true, int32(8080), "http"
 	_, err := s.client.DiscoveryV1().EndpointSlices(shop).Create(s.ctx, &discoveryv1.EndpointSlice{
-		ObjectMeta:  metav1.ObjectMeta{Name: name, Labels: map[string]string{discoveryv1.LabelServiceName: name}},
+		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{
+			discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: "endpointslice-controller.k8s.io",
+		}},
 		AddressType: discoveryv1.AddressTypeIPv4,
 		Ports:       []discoveryv1.EndpointPort{{Name: &portName, Port: &port}},
 		Endpoints:   []discoveryv1.Endpoint{{Addresses: []string{"10.200.0.1"}, Conditions: discoveryv1.EndpointConditions{Ready: &ready}}},
@@ -106,6 +108,7 @@ func (s server) create(name string, value int) error {
 
 func (s server) fill(svc *corev1.Service, value int) {
 	svc.Annotations = map[string]string{"isthmus.dev/export": "true", "isthmus.dev/gateway": gateway(s.c, value)}
+	svc.Spec.Selector = map[string]string{"app": svc.Name}
 	svc.Spec.Ports = []corev1.ServicePort{{Name: "http", Port: int32(value)}}
 }
 

@@ -32,6 +32,7 @@ func writeWatcher(t testing.TB, dir, name string, values map[string]any) string 
 	require.NoError(t, err)
 	fields := map[string]any{}
 	require.NoError(t, yaml.Unmarshal(text, &fields))
+	fields["security"] = map[string]any{"trustedNamespaces": []string{shop}} // the tests write its EndpointSlices
 	maps.Copy(fields, values)
 	text, err = yaml.Marshal(fields)
 	require.NoError(t, err)
@@ -109,5 +110,5 @@ func TestBaseIsAcceptedWithFiles(t *testing.T) {
 	corefile, _ := writeCorefile(t, dir, "west", " isthmus-watcher.isthmus.svc:7946")
 	out, code := check(t, "-c", config, "--conf", corefile)
 	require.Zero(t, code, out)
-	require.Equal(t, "encrypted: only exports that select the tunnel. Set expose: tunnel and security.requireTunnel for all\n"+config+": ok\n"+corefile+": ok\n", out)
+	require.Equal(t, "encrypted: only exports that select the tunnel. Set expose: tunnel for all\n"+config+": ok\n"+corefile+": ok\n", out)
 }

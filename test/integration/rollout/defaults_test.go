@@ -248,7 +248,7 @@ func (l *load) roll(s *site, binary, settings string, roles ...trust.Role) {
 
 			s.run(role, i, binary)
 			s.awaitReady(role, i)
-			l.west.reaches(l.west.peer, "after the start of "+s.pod(role, i))
+			l.awaitBothReplicas()
 		}
 	}
 }
@@ -264,6 +264,18 @@ func (s *site) awaitReady(role trust.Role, i int) {
 		_ = response.Body.Close()
 		require.Equal(try, http.StatusOK, response.StatusCode)
 	}, "%s is not ready", s.pod(role, i))
+}
+
+// awaitBothReplicas waits until all clients are served through each replica, as a new agent must before it gets queries.
+func (l *load) awaitBothReplicas() {
+	l.west.t.Helper()
+	wait.For(l.west.t, func(try wait.Try) {
+		for name, from := range l.clients {
+			for i := range replicas {
+				require.NotEmpty(try, l.west.request(try, i, from, name), name)
+			}
+		}
+	})
 }
 
 // awaitPaths waits until each service is reached by a path, through both replicas.
