@@ -33,7 +33,11 @@ func (x *exchange) choose() choice {
 	}
 
 	var best choice
-	x.remainingBackends(func(b Backend) (wantsNext bool) {
+	x.shared.router.Backends(x.client.target, x.rule, x.scope, func(b Backend) (wantsNext bool) {
+		if !x.mayTry(&b) {
+			return true
+		}
+
 		// Take the first backend, and look further only if requests are shifting away from it.
 		if !best.found {
 			best = choice{backend: b, found: true}
@@ -54,7 +58,11 @@ func (x *exchange) choose() choice {
 // chooseForRetry prefers a backend that the request has not tried, but only among those that are as good as the first.
 // Otherwise a single failure could send the request to a drained cluster, or to a destination with weight 0.
 func (x *exchange) chooseForRetry() (best Backend, found bool) {
-	x.remainingBackends(func(b Backend) (wantsNext bool) {
+	x.shared.router.Backends(x.client.target, x.rule, x.scope, func(b Backend) (wantsNext bool) {
+		if !x.mayTry(&b) {
+			return true
+		}
+
 		isAsGood := b.Rank == best.Rank && b.Standby == best.Standby // meaningful only once best is set
 		if found && !isAsGood {
 			return false
@@ -70,18 +78,12 @@ func (x *exchange) chooseForRetry() (best Backend, found bool) {
 	return best, found
 }
 
-// remainingBackends yields the backends that the request may still try, in the Router's order. Once the request has
-// found a backend full, only those remain that take its overflow.
-func (x *exchange) remainingBackends(yield func(Backend) bool) {
-	x.shared.router.Backends(x.client.target, x.rule, x.scope, func(b Backend) (wantsNext bool) {
-		if slices.Contains(x.excluded, b.key()) {
-			return true
-		}
-		if x.firstFull != nil && !b.takesOverflowOf(x.firstFull) {
-			return true
-		}
-		return yield(b)
-	})
+// mayTry reports whether the request may still try a backend. Once it has found one full, only those remain that take its overflow.
+func (x *exchange) mayTry(b *Backend) bool {
+	if slices.Contains(x.excluded, b.key()) {
+		return false
+	}
+	return x.firstFull == nil || b.takesOverflowOf(x.firstFull)
 }
 
 // splitsWith reports whether two backends may divide the same requests between them.
@@ -114,13 +116,15 @@ func (x *exchange) shouldShift(from, to *Backend) bool {
 }
 
 // hasAlternative reports whether the request has a backend to try after the current one, and that backend is not down.
-func (x *exchange) hasAlternative(current backendKey) bool {
-	for next := range x.remainingBackends {
-		if next.key() != current {
-			return !next.Down
+func (x *exchange) hasAlternative(current backendKey) (isUp bool) {
+	x.shared.router.Backends(x.client.target, x.rule, x.scope, func(next Backend) (wantsNext bool) {
+		if next.key() == current || !x.mayTry(&next) {
+			return true
 		}
-	}
-	return false
+		isUp = !next.Down
+		return false
+	})
+	return isUp
 }
 
 // lookUp returns a backend as it is now, if the Router still lists it for the request. Unless found, current is meaningless.
