@@ -6,7 +6,7 @@ ARG BINARY=build
 ARG GO
 
 # Dependabot updates only a tag that is written out. --build-arg GO=TAG selects another one.
-FROM --platform=$BUILDPLATFORM golang:1.26 AS go
+FROM --platform=$BUILDPLATFORM golang:1.27 AS go
 
 FROM --platform=$BUILDPLATFORM ${GO:+golang:}${GO:-go} AS build
 WORKDIR /src

@@ -50,7 +50,7 @@ build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 # Always run go build: its cache tracks changes better than make. GOGC saves the compiler most of its garbage collection.
 .PHONY: $(BIN) $(DEMO)
 $(BIN) $(DEMO):
-	@command -v $(GO) >/dev/null || { echo "make: Go 1.26.8 or newer is needed: https://go.dev/doc/install" >&2; exit 2; }
+	@command -v $(GO) >/dev/null || { echo "make: Go 1.27 or newer is needed: https://go.dev/doc/install" >&2; exit 2; }
 	GOGC=400 $(GO) build $(TAGS) $(DEMO_GCFLAGS) -ldflags '-s -w' -o $@ ./cmd/isthmus
 
 # The same binary without the Kubernetes client and most CoreDNS plugins, which take

@@ -1,7 +1,7 @@
 package discovery
 
 import (
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 )
 
 // An alias is an additional host name of a service, such as www.shop.example. Several services may claim the same
@@ -9,13 +9,13 @@ import (
 
 // aliasIndex finds the services of a Table by their aliases. Only the table's writer changes it.
 type aliasIndex struct {
-	claims       *xsync.MapOf[string, []claim] // by alias; sorted so that the holder's claim is the first
-	parents      *xsync.MapOf[string, int]     // the number of aliases below each domain
-	localCluster string                        // "" for none; guarded by Table.mu
+	claims       *xsync.Map[string, []claim] // by alias; sorted so that the holder's claim is the first
+	parents      *xsync.Map[string, int]     // the number of aliases below each domain
+	localCluster string                      // "" for none; guarded by Table.mu
 }
 
 func newAliasIndex() aliasIndex {
-	return aliasIndex{claims: xsync.NewMapOf[string, []claim](), parents: xsync.NewMapOf[string, int]()}
+	return aliasIndex{claims: xsync.NewMap[string, []claim](), parents: xsync.NewMap[string, int]()}
 }
 
 // Alias returns the entry for an alias host (lower case, no trailing dot), or nil. If several services claim it, the

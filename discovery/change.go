@@ -3,7 +3,7 @@ package discovery
 import (
 	"slices"
 
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 )
 
 // change is one write to the table on behalf of one cluster: beginChange, any number of put and remove, then commit,
@@ -129,7 +129,7 @@ func (c *change) commit() {
 }
 
 // applyCounts adds deltas to counts, and deletes the counts that become 0.
-func applyCounts(counts *xsync.MapOf[string, int], deltas map[string]int) {
+func applyCounts(counts *xsync.Map[string, int], deltas map[string]int) {
 	for name, delta := range deltas {
 		count, _ := counts.Load(name)
 		if count+delta == 0 {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 
 	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 )
@@ -16,9 +16,9 @@ import (
 // Lookups never wait for a change; writers wait for each other. A change costs in proportion to what changed.
 // All methods are safe for concurrent use, and everything returned is immutable.
 type Table struct {
-	services   *xsync.MapOf[Key, *row]   // a row has all clusters' records of a name, packed to save memory
-	cache      cache                     // the rows that Lookup has unpacked into an Entry
-	namespaces *xsync.MapOf[string, int] // the number of names in each namespace
+	services   *xsync.Map[Key, *row]   // a row has all clusters' records of a name, packed to save memory
+	cache      cache                   // the rows that Lookup has unpacked into an Entry
+	namespaces *xsync.Map[string, int] // the number of names in each namespace
 	aliases    aliasIndex
 	clusters   clusterList
 
@@ -42,9 +42,9 @@ type Table struct {
 // NewTable makes an empty table that is not loaded yet.
 func NewTable() *Table {
 	t := &Table{
-		services:   xsync.NewMapOf[Key, *row](),
+		services:   xsync.NewMap[Key, *row](),
 		aliases:    newAliasIndex(),
-		namespaces: xsync.NewMapOf[string, int](),
+		namespaces: xsync.NewMap[string, int](),
 		packers:    map[string]*packer{},
 		cache:      cache{rows: map[*row]struct{}{}, limit: math.MaxInt},
 	}

@@ -2,9 +2,8 @@ package manifest
 
 import (
 	"bytes"
-	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 
@@ -18,8 +17,9 @@ var errTruncated = errors.New("unexpected end of file inside an object: check th
 
 // parseJSON returns the values before the first error, and the line at which it stopped. text begins at firstLine of its file.
 func parseJSON(text []byte, firstLine int) (documents []*yaml.Node, lastLine int, _ error) {
-	r := &jsonReader{text: text, line: firstLine, decoder: json.NewDecoder(bytes.NewReader(text))}
-	r.decoder.UseNumber()
+	// The later steps judge duplicate keys and invalid text, as they do in YAML.
+	decoder := jsontext.NewDecoder(bytes.NewReader(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	r := &jsonReader{text: text, line: firstLine, decoder: decoder}
 
 	for {
 		n, err := r.readValue(0)
@@ -36,7 +36,7 @@ func parseJSON(text []byte, firstLine int) (documents []*yaml.Node, lastLine int
 // jsonReader is a JSON decoder that counts lines.
 type jsonReader struct {
 	text    []byte
-	decoder *json.Decoder
+	decoder *jsontext.Decoder
 	offset  int // the end of the last token in text
 	line    int // the line at offset
 }
@@ -45,28 +45,26 @@ type jsonReader struct {
 func (r *jsonReader) readValue(depth int) (*yaml.Node, error) {
 	token, err := r.readToken()
 	switch {
-	case errors.Is(err, io.EOF) && depth > 0:
-		return nil, errTruncated
 	case err != nil:
 		return nil, err
 	case depth > 2*maxDepth: // maxDepth is enforced later; this protects the stack
 		return nil, errors.New(tooDeepMessage)
 	}
 
-	if opening, isCollection := token.(json.Delim); isCollection {
-		return r.readCollection(opening, depth)
+	if kind := token.Kind(); kind == '{' || kind == '[' {
+		return r.readCollection(kind, depth)
 	}
 	return scalarNode(token, r.line), nil
 }
 
 // readCollection reads the rest of an object or an array. In the node of an object, keys and values alternate.
-func (r *jsonReader) readCollection(opening json.Delim, depth int) (*yaml.Node, error) {
+func (r *jsonReader) readCollection(opening jsontext.Kind, depth int) (*yaml.Node, error) {
 	n := &yaml.Node{Kind: yaml.MappingNode, Tag: "!!map", Line: r.line}
 	if opening == '[' {
 		n.Kind, n.Tag = yaml.SequenceNode, "!!seq"
 	}
 
-	for r.decoder.More() {
+	for !r.isAtClosingBracket() {
 		child, err := r.readValue(depth + 1)
 		if err != nil {
 			return nil, err
@@ -75,31 +73,40 @@ func (r *jsonReader) readCollection(opening json.Delim, depth int) (*yaml.Node, 
 	}
 
 	_, err := r.readToken() // the closing bracket
-	if errors.Is(err, io.EOF) {
-		return nil, errTruncated
-	}
 	return n, err
 }
 
-func (r *jsonReader) readToken() (json.Token, error) {
-	token, err := r.decoder.Token()
+func (r *jsonReader) isAtClosingBracket() bool {
+	next := r.decoder.PeekKind() // after an error, the next read returns it
+	return next == '}' || next == ']'
+}
+
+func (r *jsonReader) readToken() (jsontext.Token, error) {
+	token, err := r.decoder.ReadToken()
 	end := int(r.decoder.InputOffset())
 	r.line += bytes.Count(r.text[r.offset:end], []byte("\n"))
 	r.offset = end
+
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		return token, errTruncated
+	}
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		return token, syntax.Err // without its byte offset, because the caller names the line
+	}
 	return token, err
 }
 
 // scalarNode returns the node for a string, a number, a Boolean or null.
-func scalarNode(token json.Token, line int) *yaml.Node {
-	n := &yaml.Node{Kind: yaml.ScalarNode, Line: line, Value: fmt.Sprint(token)}
-	switch token.(type) {
-	case string:
+func scalarNode(token jsontext.Token, line int) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Line: line, Value: token.String()}
+	switch token.Kind() {
+	case '"':
 		n.Tag, n.Style = "!!str", yaml.DoubleQuotedStyle
-	case nil:
-		n.Tag, n.Value = "!!null", "null"
-	case bool:
+	case 'n':
+		n.Tag = "!!null"
+	case 't', 'f':
 		n.Tag = "!!bool"
-	default: // json.Number
+	default: // a number
 		n.Tag = "!!int"
 		if strings.ContainsAny(n.Value, ".eE") {
 			n.Tag = "!!float"

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -114,8 +114,8 @@ type Replica struct {
 	access   accessState
 	unlisted unlistedMembers
 
-	joinedBy *xsync.MapOf[discovery.Key, string] // see JoinedBy
-	omitted  atomic.Pointer[[]finding.Finding]   // the local records that exceed the publisher's budget; nil: none
+	joinedBy *xsync.Map[discovery.Key, string] // see JoinedBy
+	omitted  atomic.Pointer[[]finding.Finding] // the local records that exceed the publisher's budget; nil: none
 }
 
 // New creates a replica that holds nothing yet and does nothing before Run.
@@ -138,7 +138,7 @@ func New(c Config) (*Replica, error) {
 		log:      c.Logger,
 		dedupLog: lognews.Logger(c.Logger),
 		metrics:  newMetrics(c.Registerer, c.Table),
-		joinedBy: xsync.NewMapOf[discovery.Key, string](),
+		joinedBy: xsync.NewMap[discovery.Key, string](),
 	}
 	r.unlisted.seenAt = map[string]time.Time{}
 

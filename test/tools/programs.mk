@@ -4,7 +4,7 @@
 .PHONY: tools kube newest-kube coredns certmanager deploy-tools rig oldest-kube traefik mongodb postgresql recipes argocd
 
 # Tool versions are pinned here, outside go.mod.
-LINT     := $(BUILD)/tools/lint-2.12.2/bin/golangci-lint
+LINT     := $(BUILD)/tools/lint-2.16.0/bin/golangci-lint
 BUF      := $(BUILD)/tools/buf-1.66.0/bin/buf
 HELM     := $(BUILD)/tools/helm-3.19.0/bin/helm
 HELM4    := $(BUILD)/tools/helm-4.2.0/bin/helm
@@ -12,7 +12,7 @@ HELM4    := $(BUILD)/tools/helm-4.2.0/bin/helm
 KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
 ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
-VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
+VULN     := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
 # $(LINK_ONCE) PACKAGE FILE builds a program that rarely changes. Unlike go build, go run keeps the executable in Go's cache, so a fresh
 # clone does not link it again.

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/puzpuzpuz/xsync/v4"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
@@ -37,21 +39,24 @@ func (set *Set) PoolOf(addrs []Peer) *Pool {
 
 // addPool returns a new pool for an incarnation, or the one that another goroutine has just added.
 func (set *Set) addPool(cluster string, incarnation discovery.Incarnation) (p *Pool) {
-	set.pools.Compute(cluster, func(pools []*Pool, _ bool) (_ []*Pool, remove bool) {
+	set.pools.Compute(cluster, func(pools []*Pool, _ bool) ([]*Pool, xsync.ComputeOp) {
 		p = findPool(pools, incarnation)
 		if p != nil {
-			return pools, false
+			return pools, xsync.CancelOp
 		}
 		p = &Pool{set: set, created: time.Now(), incarnation: incarnation}
-		return append(slices.Clone(pools), p), false
+		return append(slices.Clone(pools), p), xsync.UpdateOp
 	})
 	return p
 }
 
 func (set *Set) removePool(cluster string, p *Pool) {
-	set.pools.Compute(cluster, func(pools []*Pool, _ bool) (_ []*Pool, remove bool) {
+	set.pools.Compute(cluster, func(pools []*Pool, _ bool) ([]*Pool, xsync.ComputeOp) {
 		pools = slices.DeleteFunc(slices.Clone(pools), func(other *Pool) bool { return other == p })
-		return pools, len(pools) == 0
+		if len(pools) == 0 {
+			return nil, xsync.DeleteOp
+		}
+		return pools, xsync.UpdateOp
 	})
 }
 

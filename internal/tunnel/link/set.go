@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
@@ -58,7 +58,7 @@ type Relays interface {
 // Set is all links of a process, in both directions.
 type Set struct {
 	Config
-	pools *xsync.MapOf[string, []*Pool] // by cluster name, one for each incarnation; the slices are immutable
+	pools *xsync.Map[string, []*Pool] // by cluster name, one for each incarnation; the slices are immutable
 
 	mu    sync.Mutex // guards links
 	links map[*Link]struct{}
@@ -66,7 +66,7 @@ type Set struct {
 
 // NewSet makes a Set. It starts nothing: run KeepTrust, and call Maintain.
 func NewSet(cfg Config) *Set {
-	return &Set{Config: cfg, pools: xsync.NewMapOf[string, []*Pool](), links: map[*Link]struct{}{}}
+	return &Set{Config: cfg, pools: xsync.NewMap[string, []*Pool](), links: map[*Link]struct{}{}}
 }
 
 // track completes a link after its handshake, and registers it until it is closed.

@@ -35,7 +35,7 @@ func TestFindsWhatTestsMiss(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.Mkdir("sample", 0o700))
 	source := filepath.Join("sample", "sample.go")
-	for name, text := range map[string]string{"go.mod": "module m\ngo 1.26\n", source: sampleSource, "sample/sample_test.go": sampleTest} {
+	for name, text := range map[string]string{"go.mod": "module m\ngo 1.27\n", source: sampleSource, "sample/sample_test.go": sampleTest} {
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
 	}
 

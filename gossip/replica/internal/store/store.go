@@ -21,7 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/puzpuzpuz/xsync/v3"
+	"github.com/puzpuzpuz/xsync/v4"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
@@ -51,9 +51,9 @@ type Config struct {
 // Store holds the latest part of each cluster. It is safe for concurrent use.
 type Store struct {
 	Config
-	clusters *xsync.MapOf[string, *cluster] // by name; entries are never removed
-	local    atomic.Pointer[ClusterID]      // nil before SetLocal
-	members  atomic.Pointer[members]        // nil before SetMembers
+	clusters *xsync.Map[string, *cluster] // by name; entries are never removed
+	local    atomic.Pointer[ClusterID]    // nil before SetLocal
+	members  atomic.Pointer[members]      // nil before SetMembers
 	rules    atomic.Pointer[part.Import]
 	memory   totalMemory
 }
@@ -77,7 +77,7 @@ func New(c Config) *Store {
 		c.Committed = func(Commit) {}
 	}
 
-	s := &Store{Config: c, clusters: xsync.NewMapOf[string, *cluster]()}
+	s := &Store{Config: c, clusters: xsync.NewMap[string, *cluster]()}
 	s.rules.Store(&part.Import{})
 	return s
 }
