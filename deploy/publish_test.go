@@ -103,7 +103,8 @@ func TestNameServerValues(t *testing.T) {
 	require.Equal(t, map[string]string{"a": "b"}, got.Annotations)
 	require.Equal(t, corev1.ServiceSpec{
 		Type: corev1.ServiceTypeLoadBalancer, ExternalTrafficPolicy: corev1.ServiceExternalTrafficPolicyLocal,
-		LoadBalancerIP: "192.0.2.53", LoadBalancerClass: new("example.net/lb"), IPFamilyPolicy: new(corev1.IPFamilyPolicyPreferDualStack),
+		LoadBalancerIP:    "192.0.2.53", //nolint:staticcheck // load balancers still read it
+		LoadBalancerClass: new("example.net/lb"), IPFamilyPolicy: new(corev1.IPFamilyPolicyPreferDualStack),
 		Selector: map[string]string{"app.kubernetes.io/name": "isthmus-nameserver"},
 		Ports: []corev1.ServicePort{
 			{Name: "dns", Port: 53, Protocol: corev1.ProtocolUDP, TargetPort: intstr.FromString("dns")},

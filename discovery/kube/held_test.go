@@ -49,7 +49,8 @@ func TestHoldEndsWhenAddressIsReassigned(t *testing.T) {
 	const address, held = "203.0.113.1", "loadbalancer 203.0.113.1:80"
 	http := corev1.ServicePort{Port: 80}
 	claimant := pay(http)
-	claimant.Spec.LoadBalancerIP, claimant.Spec.ExternalIPs = address, []string{address}
+	claimant.Spec.LoadBalancerIP = address //nolint:staticcheck // a tenant can still set it
+	claimant.Spec.ExternalIPs = []string{address}
 	claimant.Annotations = map[string]string{export.AnnotationExport: "true", export.AnnotationGateway: address}
 
 	for _, tt := range []struct {

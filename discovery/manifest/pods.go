@@ -93,6 +93,7 @@ func validatePod(pod *corev1.Pod) error {
 		}
 	}
 
+	//nolint:staticcheck // manifests may still use the deprecated field
 	serviceAccount := cmp.Or(pod.Spec.ServiceAccountName, pod.Spec.DeprecatedServiceAccount, "default")
 	names := []struct {
 		field, value string

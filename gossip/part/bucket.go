@@ -84,6 +84,7 @@ func newBucket(items []Item) *bucket {
 // store keeps the serialized items, compressed if that is worthwhile. It clones what it keeps, to drop excess capacity.
 func (b *bucket) store(serialized []byte) {
 	if len(serialized) <= maxCompressed {
+		//nolint:staticcheck // its successor MinLZ would be one more dependency
 		if compressed := s2.EncodeBetter(nil, serialized); len(compressed) < int(b.itemBytes) {
 			b.compressed = bytes.Clone(compressed)
 			return

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/apimachinery/pkg/api/validate/content"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 )
@@ -70,7 +70,7 @@ func (d *decoder) validateExpose(c *Config) {
 		d.invalid("expose", "needs an API server to create objects in: remove it, or give source: {kubernetes: {}}")
 	}
 	name := func(s string) error {
-		if len(validation.IsQualifiedName(strings.ToLower(s))) > 0 {
+		if len(content.IsLabelKey(strings.ToLower(s))) > 0 {
 			return errors.New("is not a name like example.com/internal")
 		}
 		return nil

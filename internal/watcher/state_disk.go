@@ -71,7 +71,7 @@ func (d *diskHealth) runWithDeadline(ctx context.Context, operation func() error
 	// A file operation cannot be interrupted, so it counts as hanging until it returns.
 	d.hanging.Add(1)
 	go func() {
-		<-result
+		<-result //nolint:errcheck // the caller has got errStalled
 		d.hanging.Add(-1)
 	}()
 	return errStalled

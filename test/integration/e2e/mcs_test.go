@@ -31,7 +31,7 @@ func testMCS(t *testing.T, cs *clusterset) {
 		svc.Spec.Ports[0].AppProtocol = new("http")
 		svc.Spec.SessionAffinity = corev1.ServiceAffinityClientIP
 		svc.Spec.SessionAffinityConfig = &corev1.SessionAffinityConfig{ClientIP: &corev1.ClientIPConfig{TimeoutSeconds: new(int32(10))}}
-		svc.Spec.TrafficDistribution = new(corev1.ServiceTrafficDistributionPreferClose)
+		svc.Spec.TrafficDistribution = new("PreferClose") // deprecated, but older clusters know no other name
 	}, "10.1.0.1")
 	for _, s := range []*site{cs.west, cs.central} {
 		s.change(t, cs.dir, map[string]any{"import": map[string]any{"virtualIPs": "needed"}})

@@ -223,7 +223,7 @@ func (f FedPods) Confirm(ctx context.Context) {
 func podChange(pod *corev1.Pod) pods.Change {
 	p := pods.Pod{
 		Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}, Node: pod.Spec.NodeName, HostNetwork: pod.Spec.HostNetwork,
-		ServiceAccount: cmp.Or(pod.Spec.ServiceAccountName, pod.Spec.DeprecatedServiceAccount, "default"),
+		ServiceAccount: cmp.Or(pod.Spec.ServiceAccountName, "default"), // the API server copies the deprecated field there
 		MayEnd:         pod.DeletionTimestamp != nil || mayEnd(pod),
 		Labels:         pods.NewLabels(pod.Labels),
 	}
