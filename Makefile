@@ -159,9 +159,8 @@ CONCURRENT_PACKAGES = $(SLOW_PACKAGES) $(sort $(dir $(shell grep -rlE \
   --include='*.go' '(^|[{;])\s*go \w|\bchan\b|<-|["/]sync["/]|AfterFunc|\.Go\b' ./cmd ./discovery ./gossip ./internal ./plugin)))
 RACE_LENGTH := -short
 
-# The arithmetic of TLS handshakes shares no memory, and would take a fifth of the detector's time in the tunnel's tests.
-UNINSTRUMENTED := crypto/ecdh $(addprefix crypto/internal/fips140/,bigmod edwards25519/field mlkem sha3)
-RACE_FLAGS := -race -gcflags=all=-dwarf=false $(UNINSTRUMENTED:%=-gcflags=%=-race=false)
+# Exempt no package with -race=false: the detector would miss its allocations, and report reused memory as a race.
+RACE_FLAGS := -race -gcflags=all=-dwarf=false
 
 # The race detector needs no parallel threads, and with them Go 1.26 occasionally crashes when timers of a synctest
 # bubble expire together. By default it also delays each exit by a second. The linker takes less processor time with one thread.
