@@ -74,7 +74,10 @@ func TestLoadNamesFileAndLine(t *testing.T) {
 		{"Windows-1252", "a.yaml", serviceYAML("user", "# f\xfcr\n"), `a.yaml:12: invalid UTF-8: save the file as UTF-8`},
 		{"yes", "a.yaml", sliceYAML("user", 0) + "  - addresses: [10.1.0.1]\n    conditions:\n      ready: yes\n", `a.yaml:12: field endpoints.conditions.ready: is a string, want bool (write true)`},
 		{"off", "a.yaml", serviceYAML("user", "  publishNotReadyAddresses: Off\n"), `a.yaml:12: field spec.publishNotReadyAddresses: is a string, want bool (write false)`},
-		{"JSON syntax", "a.json", "{\"apiVersion\": \"v1\",\n\"kind\" \"Service\"}", `a.json:2: invalid character '"' after object name (expecting ':')`},
+		{
+			"JSON syntax", "a.json", "{\"apiVersion\": \"v1\",\n\"kind\" \"Service\"}",
+			`a.json:2: invalid character '"' after object name (expecting ':')`,
+		},
 		{"JSON that ends too early", "a.json", "{\"apiVersion\": \"v1\",\n\"kind\": [", `a.json:2: unexpected end of file inside an object: check that the file is complete`},
 		{"second JSON value", "a.json", "{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\"}\n\n{}", `a.json:3: not a Kubernetes object: apiVersion and kind are missing`},
 		{"text beside an object", "a.yaml", docs(nodeYAML("a", "192.0.2.1", "z"), "hello\n"), `a.yaml:10: not a Kubernetes object: apiVersion and kind are missing`},
