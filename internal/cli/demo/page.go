@@ -126,13 +126,21 @@ func (p *page) handler() http.Handler {
 	return httpserver.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))
 }
 
-// proxyToWatcher passes requests to a cluster's watcher.
+// proxyToWatcher passes requests to a cluster's watcher. Like a port-forward, it adds no X-Forwarded-For, with which the watcher would
+// refuse its reports about clients. The page listens only on loopback, as the watcher does.
 func proxyToWatcher(c *cluster) http.Handler {
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", c.http)})
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) {
 		http.Error(w, c.name+" is switched off. Switch it on, or look from another cluster", http.StatusBadGateway)
 	}
-	return proxy
+
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		const forwardedFor = "X-Forwarded-For"
+		if r.Header.Get(forwardedFor) == "" {
+			r.Header[forwardedFor] = nil // ReverseProxy then omits it
+		}
+		proxy.ServeHTTP(w, r)
+	})
 }
 
 // proxyForBrowser passes the web UI's requests to a cluster's watcher, and keeps the demo's clients running. A header tells the

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 )
 
 func TestMistypedSwitch(t *testing.T) {
@@ -44,6 +46,22 @@ func TestPageServesCLI(t *testing.T) {
 
 	require.Equal(t, "/west/ui/", request(http.MethodGet, "http://localhost/ui/").Header().Get("Location"))
 	require.Equal(t, http.StatusMisdirectedRequest, request(http.MethodGet, "http://example.com/api/v1/status").Code)
+}
+
+// TestPageCountsAsPortForward: the watchers show their clients only to those. A further proxy in front of the page is none.
+func TestPageCountsAsPortForward(t *testing.T) {
+	watcher := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, httpserver.IsPortForward(r))
+	}))
+	defer watcher.Close()
+	p := &page{clusters: []*cluster{{name: "west", http: watcher.Listener.Addr().(*net.TCPAddr).Port}}}
+
+	for want, header := range map[string]http.Header{"true": {}, "false": {"X-Forwarded-For": {"192.0.2.1"}}} {
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/api/v1/calls", nil)
+		r.Header = header
+		p.handler().ServeHTTP(w, r)
+		require.Equal(t, want, w.Body.String())
+	}
 }
 
 func TestAddrFlagOverridesEnvironment(t *testing.T) {
