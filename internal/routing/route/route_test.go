@@ -18,6 +18,8 @@ var (
 	externalHost   = discovery.Service{Kind: discovery.KindExternal, Gateways: behindHostName.Gateways}
 	podsAndGateway = discovery.Service{Endpoints: readyAt("192.0.2.9"), Gateways: behindLoadBalancer.Gateways}
 	podsAndTunnel  = discovery.Service{Endpoints: withPods.Endpoints, Tunnel: true}
+	restricted     = discovery.Service{Endpoints: withPods.Endpoints, Tunnel: true, NoDirect: true}
+	leavingDirect  = discovery.Service{Endpoints: withPods.Endpoints, Tunnel: true, NoDirect: true, Switching: true}
 	switching      = discovery.Service{Gateways: behindLoadBalancer.Gateways, Switching: true}
 
 	plain          = export{service: behindLoadBalancer}
@@ -53,6 +55,14 @@ func TestClassify(t *testing.T) {
 		{
 			name:   "Pods on a shared network outrank the tunnel",
 			export: export{cluster: flatWithTunnel("east"), service: podsAndTunnel}, want: route.Direct,
+		},
+		{
+			name:   "unless client rules need the tunnel",
+			export: export{cluster: flatWithTunnel("east"), service: restricted}, want: route.Tunnel, needsTunnel: true, isTunnelOnly: true,
+		},
+		{
+			name:   "clients that are about to leave the Pods get their virtual IP first",
+			export: export{cluster: flatWithTunnel("east"), service: leavingDirect}, want: route.Direct, needsTunnel: true,
 		},
 		{name: "Pods on another network need a gateway", export: export{service: podsAndGateway}, want: route.Gateway},
 		{
