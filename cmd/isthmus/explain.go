@@ -275,6 +275,8 @@ func explainRequest(w io.Writer, r *answer.Request, q answer.Question) {
 		_, _ = fmt.Fprintln(w, "\nrouted per connection, so no rule applies: that needs isthmus.dev/balance=request, an HTTP port and the local tunnel")
 	case r.By == "":
 		_, _ = fmt.Fprintln(w, "\nbalanced per request: no VirtualService rule matches, so the shares above apply")
+	case r.Unsupported != "":
+		_, _ = fmt.Fprintf(w, "\nrefused with status 500: rule %q of %s has %s, which is not supported\n", r.Rule, r.By, r.Unsupported)
 	default:
 		_, _ = fmt.Fprintf(w, "\nbalanced per request: rule %q of %s applies, with %d retries", r.Rule, r.By, r.Retries)
 		if r.TimeoutSeconds > 0 {

@@ -41,6 +41,10 @@ func (t *tunnelTraffic) explainRequest() *Request {
 	}
 
 	out := &Request{Rule: rule.Name, By: t.query.RuleBy, TimeoutSeconds: rule.Timeout.Seconds(), Retries: rule.Retries.Attempts}
+	if rule.Unsupported != "" {
+		out.Unsupported = rule.Unsupported
+		out.Destinations = []RequestShare{}
+	}
 	for _, b := range t.backends {
 		share := RequestShare{
 			Service:  string(b.Target.Service),

@@ -167,6 +167,8 @@ type Request struct {
 	By             string  `json:"by,omitempty"`
 	TimeoutSeconds float64 `json:"timeoutSeconds,omitempty"`
 	Retries        int     `json:"retries,omitempty"`
+	// Unsupported is the rule's action because of which the request gets status 500, and has no destinations.
+	Unsupported string `json:"unsupported,omitempty"`
 	// Destinations are where the request may go, those with the largest share first.
 	Destinations []RequestShare `json:"destinations"`
 }

@@ -65,6 +65,9 @@ func (d *Decider) trafficOf(e *discovery.Entry, q Question) (*tunnelTraffic, err
 	if !ranking.UsesTunnel() {
 		return nil, nil
 	}
+	if isPerRequest(query) && query.Rule.Unsupported != "" { // the tunnel responds itself
+		return &tunnelTraffic{query: query, dependsOnPort: len(queries) > 1}, nil
+	}
 	lacksPort := func(b serving.Backend) bool { return b.Obstacle == serving.NoPort }
 	dependsOnPort := len(queries) > 1 || slices.ContainsFunc(ranking.Backends, lacksPort)
 	return &tunnelTraffic{query: query, backends: ranking.Clusters(), dependsOnPort: dependsOnPort}, nil

@@ -87,7 +87,7 @@ func (e *entryBuilder) reportWeights(all []entryEndpoint) {
 		return
 	}
 
-	const remedy = "to split all traffic, export each group of machines from its own cluster, and weight those with routing.distribute"
+	const remedy = "to split all traffic, export the machines from separate clusters, and weight those with routing.distribute"
 	areGateways := e.Spec.Location != meshInternal && !e.opts.RequireTunnel
 	if areGateways {
 		e.note("the endpoints' weights apply only to clients in remote networks: " + remedy)

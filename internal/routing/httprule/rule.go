@@ -26,16 +26,33 @@ type Rule struct {
 	Route   []Destination `json:",omitempty"`
 	Timeout time.Duration `json:",omitempty"` // until the end of the response
 	Retries Retries       `json:",omitzero"`
+	// Unsupported names an action that the tunnel cannot take, such as "redirect". The requests then get an error: see Refusing.
+	Unsupported string `json:",omitempty"`
+}
+
+// Refusing returns a rule with the same matches, whose requests get an error because of an unsupported action. Otherwise they would
+// reach the destination of a later rule. r must have a match.
+func (r *Rule) Refusing(action string) Rule {
+	refusing := Rule{Name: r.Name, Unsupported: action}
+	for _, m := range r.Matches {
+		refusing.Matches = append(refusing.Matches, slices.Concat(Match{{Field: fieldRefuses}}, m))
+	}
+	return refusing
 }
 
 // Match has conditions that must all hold.
 type Match []Condition
 
-// The fields of a Condition that are no headers, named as in HTTP/2.
+// The fields of a Condition that are no headers, named as in HTTP/2. A tunnel takes one that it does not know for a header, which
+// no request can have. So it skips the rule, instead of applying a part of it.
 const (
 	FieldPath   = ":path" // without the query
 	FieldMethod = ":method"
 	FieldTarget = ":target" // the path with the query
+	FieldQuery  = ":query:" // followed by the name of a parameter
+
+	// fieldRefuses always holds, in a tunnel that knows Rule.Unsupported.
+	fieldRefuses = ":refuses"
 )
 
 // FieldHost is the header Host, or :authority.
@@ -85,24 +102,61 @@ func (r *Retries) Covers(res *http.Response) bool {
 	return isServerError || slices.Contains(r.Statuses, res.StatusCode) || slices.Contains(r.GRPCCodes, res.Header.Get("Grpc-Status"))
 }
 
-func (m Match) matches(r *http.Request, steps *int) bool {
-	for _, c := range m {
-		values := r.Header[c.Field]
-		switch c.Field {
-		case FieldPath:
-			values = []string{r.URL.EscapedPath()}
-		case FieldMethod:
-			values = []string{r.Method}
-		case FieldTarget:
-			values = []string{r.URL.RequestURI()}
-		case FieldHost:
-			values = []string{r.Host}
+// matcher compares one request with the rules of its service.
+type matcher struct {
+	request *http.Request
+	steps   int               // that the regular expressions may still take
+	query   map[string]string // parsed at its first use
+}
+
+func (m *matcher) matches(match Match) bool {
+	for _, c := range match {
+		if c.Field == fieldRefuses {
+			continue
 		}
-		if len(values) == 0 || c.Pattern == nil || !c.Pattern.matches(strings.Join(values, ","), steps) {
+		value, isPresent := m.valueOf(c.Field)
+		if !isPresent || c.Pattern == nil || !c.Pattern.matches(value, &m.steps) {
 			return false
 		}
 	}
 	return true
+}
+
+func (m *matcher) valueOf(field string) (value string, isPresent bool) {
+	r := m.request
+	switch field {
+	case FieldPath:
+		return r.URL.EscapedPath(), true
+	case FieldMethod:
+		return r.Method, true
+	case FieldTarget:
+		return r.URL.RequestURI(), true
+	case FieldHost:
+		return r.Host, true
+	}
+
+	name, isParameter := strings.CutPrefix(field, FieldQuery)
+	if !isParameter {
+		values := r.Header[field]
+		return strings.Join(values, ","), len(values) > 0
+	}
+	if m.query == nil {
+		m.query = parseQuery(r.URL.RawQuery)
+	}
+	value, isPresent = m.query[name]
+	return value, isPresent
+}
+
+// parseQuery returns the first value of each parameter, without decoding it. That is what Istio's proxy compares.
+func parseQuery(text string) map[string]string {
+	query := map[string]string{}
+	for parameter := range strings.SplitSeq(text, "&") {
+		name, value, _ := strings.Cut(parameter, "=")
+		if _, isRepeated := query[name]; !isRepeated && name != "" {
+			query[name] = value
+		}
+	}
+	return query
 }
 
 var usualRouting = []Destination{{Weight: 1}}
@@ -130,14 +184,14 @@ var TooCostly = &Rule{Name: "none: the request is too long for the regular expre
 
 // Find returns the rule for a request to a service, and the object that has it. If there is none, that is the zero Rule and "".
 func (s Set) Find(service string, r *http.Request) (_ *Rule, by string) {
-	hosts, steps := s[service], maxSteps
+	hosts, m := s[service], matcher{request: r, steps: maxSteps}
 	name, _, _ := strings.Cut(r.Host, ":")
 	for _, alias := range [...]string{strings.TrimSuffix(name, "."), ""} {
 		i := slices.IndexFunc(hosts, func(h Host) bool { return strings.EqualFold(h.Alias, alias) })
 		for j := 0; i >= 0 && j < len(hosts[i].Rules); j++ {
 			rule := &hosts[i].Rules[j]
-			applies := len(rule.Matches) == 0 || slices.ContainsFunc(rule.Matches, func(m Match) bool { return m.matches(r, &steps) })
-			if steps < 0 {
+			applies := len(rule.Matches) == 0 || slices.ContainsFunc(rule.Matches, m.matches)
+			if m.steps < 0 {
 				return TooCostly, hosts[i].By
 			}
 			if applies {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -59,6 +60,7 @@ func (j *judgement) applyVirtualServices(all []*VirtualService, last *encodedRul
 	_, isBypassed := j.Site.TunnelBypass()
 	for _, b := range admitted[:last.fit] {
 		b.use.applies = b.use.applies || len(b.rules.Rules) > 0 && !isBypassed
+		b.reportRefusals()
 		j.checkDestinations(&b)
 	}
 	for _, b := range slices.Concat(admitted[last.fit:], refused) {
@@ -152,25 +154,51 @@ func (j *judgement) refuseHost(names naming, b *binding) (discovery.Key, finding
 }
 
 // resolveRules returns the rules of a binding, with what their destinations mean for its host.
-func (j *judgement) resolveRules(b *binding) []httprule.Rule {
-	rules := slices.Clone(b.VirtualService.rules)
-	for i := range rules {
-		rules[i].Route = slices.Clone(rules[i].Route)
-		for n := range rules[i].Route {
-			d := &rules[i].Route[n]
-			if d.Service != "" && d.Service == b.rules.Alias { // it only looks like NAME.NAMESPACE
-				d.Service, d.Local = "", false
-			}
+func (j *judgement) resolveRules(b *binding) (rules []httprule.Rule) {
+	isElsewhere := func(d httprule.Destination) bool {
+		return b.relative(d).Service != "" || d.Subset != "" || d.Cluster != ""
+	}
+	for _, r := range b.VirtualService.rules {
+		if len(r.rewritesFor) > 0 && !slices.ContainsFunc(r.rewritesFor, isElsewhere) {
+			continue
+		}
+
+		r.Route = slices.Clone(r.Route)
+		for i, d := range r.Route {
+			d = b.relative(d)
 			// A routed Service follows the usual routing, and so does a subset.
 			d.Local = d.Local && !b.isOrdinary() && d.Subset == ""
-			j.placeSubset(d, discovery.Key(cmp.Or(d.Service, b.rules.Service)))
-			if d.Service == b.rules.Service {
-				d.Service = ""
-			}
+			j.placeSubset(&d, discovery.Key(cmp.Or(d.Service, b.rules.Service)))
+			r.Route[i] = d
 		}
-		rules[i].Route = j.withoutUnreleased(rules[i].Route, b.service())
+		r.Route = j.withoutUnreleased(r.Route, b.service())
+		rules = append(rules, r.Rule)
 	}
 	return rules
+}
+
+// relative returns a destination without its service, if that is the binding's.
+func (b *binding) relative(d httprule.Destination) httprule.Destination {
+	if d.Service != "" && d.Service == b.rules.Alias { // it only looks like NAME.NAMESPACE
+		d.Service, d.Local = "", false
+	}
+	if d.Service == b.rules.Service {
+		d.Service = ""
+	}
+	return d
+}
+
+// reportRefusals says which requests get an error. The unsupported field has its own finding, with the remedy.
+func (b *binding) reportRefusals() {
+	var names []string
+	for _, r := range b.rules.Rules {
+		if r.Unsupported != "" {
+			names = append(names, strconv.Quote(r.Name))
+		}
+	}
+	if len(names) > 0 {
+		b.use.omit("", note(finding.RuleUnsupported, "but requests get status 500 if they match "+finding.JoinFirst(names), ""))
+	}
 }
 
 // withoutUnreleased omits the destinations of weight 0, which get no request in Istio: they are versions that are not released yet,

@@ -34,10 +34,18 @@ type VirtualService struct {
 	hosts        []host
 	destinations []discovery.Key // also of the rules that are left out
 	gateway      string          // quoted, if it is only for gateways
-	rules        []httprule.Rule
+	rules        []rule
 	omitted      []omission
 	// bytes is the size of the encoded rules, and instructions that of their regular expressions.
 	bytes, instructions int
+}
+
+// rule is an item of spec.http.
+type rule struct {
+	httprule.Rule
+	// rewritesFor are the destinations of a rule that refuses only because of its rewrite. A host skips the rule if they all are
+	// that host, because a later rule then leads to the same servers.
+	rewritesFor []httprule.Destination
 }
 
 // ReadVirtualService converts an object. zones are as in export.Options.
@@ -54,8 +62,8 @@ func ReadVirtualService(object metav1.ObjectMeta, spec any, zones []string) *Vir
 		p.list(f.get("hosts"))
 		p.exportTo(f)
 		for _, item := range p.list(f.get("http")) {
-			if rule, ok := p.rule(item, v.hosts); ok {
-				v.rules = append(v.rules, rule)
+			if r, ok := p.rule(item, v.hosts); ok {
+				v.rules = append(v.rules, r)
 			}
 		}
 	}
@@ -63,7 +71,12 @@ func ReadVirtualService(object metav1.ObjectMeta, spec any, zones []string) *Vir
 		p.add(f, note(finding.RuleInvalid, "it has no rule for the requests of Pods", "add one to spec.http"))
 	}
 	v.omitted = p.summary()
-	v.bytes = httprule.Host{Rules: v.rules}.Size()
+
+	var encoded httprule.Host
+	for _, r := range v.rules {
+		encoded.Rules = append(encoded.Rules, r.Rule)
+	}
+	v.bytes = encoded.Size()
 	v.instructions = min(p.instructions, httprule.MaxInstructions)
 	return v
 }
@@ -101,22 +114,31 @@ func (p *parser) namedServices(spec field) (all []discovery.Key) {
 // otherActions are Istio's fields of a rule that change neither which requests match, nor what the destination is asked for.
 var otherActions = strings.Fields("fault mirror mirrors mirrorPercent mirror_percent mirrorPercentage corsPolicy headers")
 
-func (p *parser) rule(f field, hosts []host) (r httprule.Rule, ok bool) {
+// divertingActions are Istio's fields of a rule that keep its requests from a later rule's destination. A rewrite, the last, does
+// so only if the rule's own destination is another.
+var divertingActions = []string{"directResponse", "redirect", "delegate", "rewrite"}
+
+// rule converts an item of spec.http. ok is false if requests skip it.
+func (p *parser) rule(f field, hosts []host) (r rule, ok bool) {
 	if matches := f.get("match").items(); len(matches) > 0 && !slices.ContainsFunc(matches, isForPods) {
 		return r, false
 	}
+
 	supported := append([]string{"name", "match", "route", "timeout", "retries"}, p.ignore(f, otherActions...)...)
 	var matches []field
-	ok = p.succeeds("one rule", func() { // an unknown field may be a misspelt match
-		before := len(p.omitted)
+	hasValidFields := p.succeeds("one rule", func() { // an unknown field may be a misspelt match
 		matches = p.list(p.object(f, supported...).get("match"))
+	})
+	hasValidRoute := p.succeeds("one rule", func() {
+		before := len(p.omitted)
 		for _, d := range p.list(f.get("route")) {
 			r.Route = append(r.Route, p.destination(d, hosts))
 		}
-		if len(r.Route) == 0 && len(p.omitted) == before {
+		if len(r.Route) == 0 && hasValidFields && len(p.omitted) == before {
 			p.problem(f.get("route"), "needs a destination")
 		}
 	})
+
 	for _, m := range matches {
 		var match httprule.Match
 		if isForPods(m) && p.succeeds("one match", func() { match = p.match(m) }) {
@@ -126,7 +148,18 @@ func (p *parser) rule(f field, hosts []host) (r httprule.Rule, ok bool) {
 	r.Name = fmt.Sprintf("%.64s", cmp.Or(p.text(f.get("name")), strings.TrimPrefix(f.path, "spec.")))
 	r.Timeout = p.duration(f.get("timeout"))
 	r.Retries = p.retries(f.get("retries"))
-	return r, ok && (len(matches) == 0 || len(r.Matches) > 0)
+
+	// A rule for all requests does not refuse them, because that would take the whole service down.
+	singlesOut := len(r.Matches) > 0 && !slices.ContainsFunc(r.Matches, func(m httprule.Match) bool { return len(m) == 0 })
+	i := slices.IndexFunc(divertingActions, func(name string) bool { return f.get(name).value != nil })
+	if singlesOut && i >= 0 {
+		refusal := rule{Rule: r.Refusing(divertingActions[i])}
+		if refusal.Unsupported == "rewrite" && hasValidRoute {
+			refusal.rewritesFor = r.Route
+		}
+		return refusal, true
+	}
+	return r, hasValidFields && hasValidRoute && (len(matches) == 0 || len(r.Matches) > 0)
 }
 
 // isForPods reports whether a match is not only for Istio's gateways.
@@ -139,7 +172,7 @@ func isForPods(match field) bool {
 var matchFields = map[string]string{"uri": httprule.FieldPath, "method": httprule.FieldMethod, "authority": httprule.FieldHost}
 
 func (p *parser) match(f field) httprule.Match {
-	p.object(f, "name", "uri", "method", "authority", "headers", "gateways")
+	p.object(f, "name", "uri", "method", "authority", "headers", "queryParams", "gateways")
 	if f.value == nil {
 		p.problem(f, "is empty")
 	}
@@ -157,6 +190,10 @@ func (p *parser) match(f field) httprule.Match {
 		case key == "headers":
 			for _, name := range p.keys(value) {
 				m = append(m, httprule.Condition{Field: p.headerField(value.get(name), name), Pattern: p.pattern(value.get(name))})
+			}
+		case key == "queryParams":
+			for _, name := range p.keys(value) {
+				m = append(m, httprule.Condition{Field: httprule.FieldQuery + name, Pattern: p.pattern(value.get(name))})
 			}
 		}
 	}

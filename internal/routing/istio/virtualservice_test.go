@@ -3,6 +3,7 @@ package istio_test
 import (
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -50,6 +51,11 @@ func TestMatches(t *testing.T) {
 		"{headers: {':path': {exact: /orders/1}}}":            false,
 		"{gateways: [mesh, ingress], uri: {prefix: /orders}}": true,
 		"{gateways: [ingress]}, {uri: {prefix: /other}}":      false,
+		"{queryParams: {q: {exact: '2'}}}":                    true,
+		"{queryParams: {q: {exact: '3'}}}":                    false,
+		"{queryParams: {q: {}, other: {}}}":                   false,
+		"{queryParams: {Q: {}}}":                              false,
+		"{queryParams: {plan: {}}}":                           false,
 		"{headers: {plan: {}}}":                               true,
 		"{headers: {other: {regex: '.*'}}}":                   false,
 	} {
@@ -59,9 +65,87 @@ func TestMatches(t *testing.T) {
 	}
 }
 
+func TestQueryParams(t *testing.T) {
+	for _, test := range []struct {
+		pattern, query string
+		want           bool
+	}{
+		{"{exact: ''}", "a=1&dry", true},
+		{"{exact: ''}", "a=dry", false},
+		{"{exact: '1'}", "dry=1&dry=0", true},
+		{"{exact: '1'}", "dry=0&dry=1", false},
+		{"{exact: '1'}", "x=%zz;&&dry=1", true},
+		{"{exact: 'a%20b=c'}", "dry=a%20b=c", true},
+		{"{prefix: tr}", "dry=true", true},
+		{"{regex: '[0-9]+'}", "dry=12x", false},
+	} {
+		set, problems := convert(t, "match: [{queryParams: {dry: "+test.pattern+"}}], "+route)
+		require.Empty(t, problems)
+		_, by := set.Find("web.shop", httptest.NewRequest(http.MethodGet, "/pay?"+test.query, nil))
+		require.Equal(t, test.want, by != "", test)
+	}
+}
+
+func TestSingledOutRequestIsRefused(t *testing.T) {
+	const orders = "match: [{uri: {prefix: /orders}}], "
+	rewrite := func(destination string) string {
+		return "rewrite: {uri: /}, route: [{destination: {" + destination + "}}]"
+	}
+	for rule, want := range map[string]string{ // "" if the request reaches the next rule
+		orders + "directResponse: {status: 403}":                             "directResponse",
+		orders + "redirect: {uri: /}, fault: {}, other: 1":                   "redirect",
+		orders + "delegate: {name: other}":                                   "delegate",
+		orders + rewrite("host: plain"):                                      "rewrite",
+		orders + rewrite("host: web, subset: v2"):                            "rewrite",
+		orders + rewrite("host: east.web.shop.global"):                       "rewrite",
+		orders + rewrite("host: ledger.bank.global"):                         "rewrite",
+		orders + rewrite("host: example.org"):                                "rewrite",
+		"match: [{port: 80}, {queryParams: {q: {}}}], redirect: {uri: /}":    "redirect",
+		orders + rewrite("host: web"):                                        "",
+		orders + rewrite("host: web.shop.global, port: {number: 80}"):        "",
+		rewrite("host: plain"):                                               "",
+		"directResponse: {status: 403}":                                      "",
+		"match: [{name: all}], redirect: {uri: /}":                           "",
+		"match: [{uri: {prefix: /admin}}], redirect: {uri: /}":               "",
+		"match: [{uri: {prefix: /orders}, port: 80}], redirect: {uri: /}":    "",
+		"match: [{uri: {prefix: /}, gateways: [other]}], redirect: {uri: /}": "",
+	} {
+		for _, host := range []string{"web.shop.global", "web", "www.example.com"} {
+			c := newCluster(t)
+			c.add("VirtualService shop/a", "hosts: ["+host+"], http: [{"+rule+"}, {name: next, "+route+"}]")
+			got, _ := c.rules().Find("web.shop", httptest.NewRequest(http.MethodGet, "http://"+host+"/orders?q=1", nil))
+			require.Equal(t, want, got.Unsupported, "%s: %s", host, rule)
+			if want == "" {
+				require.Equal(t, "next", got.Name, "%s: %s", host, rule)
+				continue
+			}
+			require.Regexp(t, want+` is not supported.*status 500 if they match "http\[0\]"`, c.says("VirtualService shop/a"))
+		}
+	}
+}
+
+// The release's tunnel looks up a field that it does not know among the headers, whose names cannot begin with a colon.
+func TestNewRulesNeverMatchInTheRelease(t *testing.T) {
+	isUnknown := func(c httprule.Condition) bool {
+		return strings.HasPrefix(c.Field, ":") && !slices.Contains([]string{":path", ":method", ":target"}, c.Field)
+	}
+	for _, rule := range []string{
+		"match: [{uri: {prefix: /a}}, {method: {exact: GET}}], directResponse: {status: 403}",
+		"match: [{uri: {prefix: /a}, queryParams: {q: {}}}], " + route,
+	} {
+		set, _ := convert(t, rule)
+		matches := set["web.shop"][0].Rules[0].Matches
+		require.NotEmpty(t, matches)
+		for _, m := range matches {
+			require.True(t, slices.ContainsFunc(m, isUnknown), rule)
+		}
+	}
+}
+
 func TestInvalidRuleMatchesNoMore(t *testing.T) {
 	for rule, want := range map[string]string{
-		"match: [{queryParams: {q: {exact: x}}}], " + route:              "spec.http[0].match[0].queryParams is not supported",
+		"match: [{withoutHeaders: {q: {exact: x}}}], " + route:           "spec.http[0].match[0].withoutHeaders is not supported",
+		"match: [{queryParams: {q: {exact: 2}}}], " + route:              "a string in quotes",
 		"matches: [{uri: {exact: /x}}], " + route:                        `did you mean "match"?`,
 		"match: {uri: {exact: /x}}, " + route:                            "must be a list",
 		"match: [{uri: /x}], " + route:                                   "must be a mapping",
@@ -95,6 +179,7 @@ func TestIgnoredFieldsAreNamed(t *testing.T) {
 
 func FuzzRules(f *testing.F) {
 	f.Add("match: [{headers: {plan: {regex: g.*}}}], retries: {attempts: 2, retryOn: 5xx}, " + route)
+	f.Add("match: [{queryParams: {q: {prefix: '2'}}}], rewrite: {uri: /}, route: [{destination: {host: plain}}]")
 	f.Add(`[{"Service":"web.shop","Rules":[{"Matches":[[{"Field":"Plan"}]],"Route":[{},{"weight":1}]}]}]`)
 	f.Fuzz(func(t *testing.T, text string) {
 		converted, _ := convert(t, text[:min(len(text), 4096)])

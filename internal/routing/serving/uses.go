@@ -110,7 +110,7 @@ func (w World) Uses(n Name) (all []Query, isComplete bool) {
 		}
 
 		for rule, by := range w.rulesOf(n.Target.Service) {
-			if rule == portQuery.Rule {
+			if rule == portQuery.Rule || rule.Unsupported != "" { // refused requests reach no cluster
 				continue
 			}
 			if len(all) >= maxUses {

@@ -102,6 +102,10 @@ func (x *exchange) route() {
 		x.fail(errTooCostly)
 		return
 	}
+	if x.rule.Unsupported != "" {
+		x.fail(fmt.Errorf("rule %q of its VirtualService has %s, which is %w", x.rule.Name, x.rule.Unsupported, errUnsupported))
+		return
+	}
 	stripRequestHeader(x.in.Header) // only now, so that rules match the header as the client has sent it
 
 	ctx := x.in.Context()

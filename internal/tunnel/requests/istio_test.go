@@ -2,6 +2,7 @@ package requests_test
 
 import (
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"net/http"
@@ -188,6 +189,35 @@ func TestSubsetFailsOverToItself(t *testing.T) {
 	m.awaitReplies(tester, "503")
 	m.awaitProblem(`ServiceUnavailable.*no cluster can serve shop/web \(rule "http\[0\]"`)
 	m.awaitReplies(nil, "west/v1")
+}
+
+func TestUnsupportedActionDoesNotFallThrough(t *testing.T) {
+	m := newMesh(t)
+	m.apply(`{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {namespace: shop, name: web}, spec: {hosts: [web], http: [
+  {name: closed, match: [{headers: {end-user: {exact: tester}}}], directResponse: {status: 403}},
+  {match: [{queryParams: {dry: {exact: "1"}}}], route: [{destination: {host: east.web.shop.global}}]}]}}`, "west")
+	m.awaitReplies(tester, "500")
+	m.awaitProblem("RuleProblem.*directResponse is not supported")
+
+	// The errors are the tunnel's own, so they eject no cluster.
+	m.awaitReplies(nil, "west/v1", "west/v2")
+	require.Contains(t, m.post("/pay?dry=1", ""), "east/")
+	require.Contains(t, m.post("/pay?dry=0", ""), "west/")
+
+	r, err := http.NewRequest(http.MethodGet, "http://web.shop.global/", nil)
+	require.NoError(t, err)
+	r.Header.Set(tester[0], tester[1])
+	res, err := m.RoundTrip(r)
+	require.NoError(t, err)
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	require.NoError(t, err)
+	require.Contains(t, string(body), `rule "closed" of its VirtualService has directResponse, which is not supported`)
+
+	e, err := m.api.Explain(t.Context(), answer.Question{Name: "web.shop", Headers: []string{"end-user=tester"}})
+	require.NoError(t, err)
+	require.Equal(t, "directResponse", e.Request.Unsupported)
+	require.Empty(t, e.Request.Destinations)
 }
 
 func TestErrorsDoNotReleaseSubsetOfWeightZero(t *testing.T) {

@@ -25,6 +25,8 @@ var (
 	errHeader    = errors.New("the request's header is malformed, or too large for the server")
 	errTooCostly = errors.New("the request's path or header is too long for the regular expressions of its VirtualService")
 	errConnect   = errors.New("CONNECT is not supported with `balance: request`")
+
+	errUnsupported = errors.New("not supported: run `isthmus explain`") // follows the action of a rule
 )
 
 // statusCancelled is the status that nginx logs for a client that has gone.
@@ -67,6 +69,8 @@ func statusOfError(err error) (status int, grpcCode string) {
 		return http.StatusBadRequest, grpcInternal
 	case errors.Is(err, errTooCostly):
 		return http.StatusRequestHeaderFieldsTooLarge, grpcInternal
+	case errors.Is(err, errUnsupported):
+		return http.StatusInternalServerError, grpcInternal
 	case errors.Is(err, errMalformed):
 		return http.StatusBadGateway, grpcInternal
 	case errors.Is(err, errConnect):
