@@ -159,7 +159,9 @@ func (p *parser) rule(f field, hosts []host) (r rule, ok bool) {
 		}
 		return refusal, true
 	}
-	return r, hasValidFields && hasValidRoute && (len(matches) == 0 || len(r.Matches) > 0)
+
+	canMatch := len(matches) == 0 || len(r.Matches) > 0
+	return r, hasValidFields && hasValidRoute && canMatch
 }
 
 // isForPods reports whether a match is not only for Istio's gateways.
