@@ -170,6 +170,7 @@ func (in *serviceState) buildResult(r *report) Result {
 	access := in.explainAccess(record, &found, noEndpoints, r)
 	in.reportPathCuts(record, found.hasPath(), r)
 	in.noteSourceRanges(record, r)
+	in.noteExternalIPs(record, r)
 
 	overflow := overflowEndpoints(record, in.endpoints)
 	return withFindings(Result{

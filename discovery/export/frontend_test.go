@@ -57,9 +57,7 @@ status: {parents: [{parentRef: {namespace: infra, name: edge%[3]s}, conditions: 
 func on(path string, r *export.Route) *export.Route {
 	for i := range r.Spec.Rules {
 		r.Spec.Rules[i].Matches = []export.RouteMatch{{}}
-		r.Spec.Rules[i].Matches[0].Path = &struct {
-			Value string `json:"value"`
-		}{path}
+		r.Spec.Rules[i].Matches[0].Path = &export.PathMatch{Value: path}
 	}
 	return r
 }

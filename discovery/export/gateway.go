@@ -199,6 +199,7 @@ func fromLoadBalancer(in *serviceState) (found gatewayResult) {
 			found.skip("load balancer %.80s: all its ports report errors", cmp.Or(status.IP, status.Hostname))
 		default:
 			addresses = append(addresses, statusAddress(status.IP, status.Hostname))
+			notePortErrors(&status, &found.report)
 		}
 	}
 

@@ -91,6 +91,8 @@ type RouteSpec struct {
 	ParentRefs []ParentRef `json:"parentRefs"`
 	Hostnames  []string    `json:"hostnames"`
 	Rules      []RouteRule `json:"rules"`
+	// UseDefaultGateways is only reported. "" and None attach the route to no further Gateway.
+	UseDefaultGateways string `json:"useDefaultGateways"`
 }
 
 // RouteRule forwards matching requests to backends.
@@ -106,13 +108,20 @@ type RouteRule struct {
 
 // RouteMatch selects requests.
 type RouteMatch struct {
-	Path *struct {
-		Value string `json:"value"`
-	} `json:"path"` // nil: all paths
-	Method      any   `json:"method"` // a string in an HTTPRoute; a map with "service" and "method" in a GRPCRoute
-	Headers     []any `json:"headers"`
-	QueryParams []any `json:"queryParams"`
+	Path        *PathMatch `json:"path"`   // nil: all paths
+	Method      any        `json:"method"` // a string in an HTTPRoute; a map with "service" and "method" in a GRPCRoute
+	Headers     []any      `json:"headers"`
+	QueryParams []any      `json:"queryParams"`
 }
+
+// PathMatch selects requests by their path.
+type PathMatch struct {
+	Type  string `json:"type"` // "" is PathPrefix
+	Value string `json:"value"`
+}
+
+// isPrefix reports whether the match, which may be nil, also covers the paths below its value.
+func (m *PathMatch) isPrefix() bool { return m == nil || m.Type == "" || m.Type == "PathPrefix" }
 
 // matchesAllRequests reports whether the rule matches all requests that clients of a Service send. A match on a whole
 // gRPC service counts.

@@ -81,6 +81,10 @@ type Workload struct {
 	Locality string            `json:"locality"` // region/zone/subzone
 	Weight   int64             `json:"weight"`   // 0: not set, which is 1
 	Pod      bool              `json:"-"`        // a Pod of the local cluster, not a machine
+
+	// These are only reported.
+	Network        string `json:"network"`
+	ServiceAccount string `json:"serviceAccount"`
 }
 
 // WorkloadEntry has the used fields of Istio's WorkloadEntry: a machine outside Kubernetes.
@@ -108,19 +112,30 @@ type WorkloadGroup struct {
 	} `json:"spec"`
 }
 
-// Probe is the readiness probe that Istio's agent runs.
+// Probe is the readiness probe that Istio's agent runs. The fields that checkAnnotation omits are only reported.
 type Probe struct {
 	HTTPGet *struct {
-		Scheme string `json:"scheme"` // "" is HTTP
-		Port   int64  `json:"port"`
-		Path   string `json:"path"`
+		Scheme  string     `json:"scheme"` // "" is HTTP
+		Port    int64      `json:"port"`
+		Path    string     `json:"path"`
+		Host    string     `json:"host"`
+		Headers []struct{} `json:"httpHeaders"`
 	} `json:"httpGet"`
 	TCPSocket *struct {
-		Port int64 `json:"port"`
+		Port int64  `json:"port"`
+		Host string `json:"host"`
 	} `json:"tcpSocket"`
 	GRPC *struct {
-		Port int64 `json:"port"`
+		Port    int64  `json:"port"`
+		Service string `json:"service"`
 	} `json:"grpc"`
+	Exec *struct{} `json:"exec"`
+
+	InitialDelaySeconds int64 `json:"initialDelaySeconds"`
+	PeriodSeconds       int64 `json:"periodSeconds"`
+	TimeoutSeconds      int64 `json:"timeoutSeconds"`
+	SuccessThreshold    int64 `json:"successThreshold"`
+	FailureThreshold    int64 `json:"failureThreshold"`
 }
 
 // Claim returns the service that the ServiceEntry would be exported as, or false.

@@ -120,6 +120,7 @@ func (s *routeSearch) addRoute(route *Route, portIndexes []int) {
 	if route.Namespace != s.in.Service.Namespace && !s.in.Opts.trusts(route.Namespace) {
 		s.in.noteIsolation(&s.found.report, route.Namespace, route.String()+" is in another namespace")
 	}
+	s.in.noteUnusedRouteFields(route, &s.found.report)
 
 	for i := range route.Spec.ParentRefs {
 		if why := s.addAtParent(route, &route.Spec.ParentRefs[i], portIndexes); why != "" {

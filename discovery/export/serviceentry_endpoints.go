@@ -43,6 +43,7 @@ func (e *entryBuilder) readEndpoints(in *EntryInput, ports []EntryPort) (usable 
 
 	if len(e.Spec.Endpoints) == 0 && in.Workloads != nil {
 		selected := e.selectWorkloads(in.Workloads())
+		e.noteUnusedWorkloadFields(selected)
 		e.applyGroupProbe(in.Groups, selected)
 		for _, w := range selected {
 			spec := w.Spec
@@ -123,16 +124,16 @@ func (e *entryBuilder) applyGroupProbe(groups func() []*WorkloadGroup, workloads
 		return
 	}
 
-	withProbe := slices.DeleteFunc(slices.Clone(groups()), func(g *WorkloadGroup) bool {
-		hasProbe := g.Spec.Probe.checkAnnotation() != ""
-		isSelected := e.Groups(g)
-		return g.DeletionTimestamp != nil || !hasProbe || !isSelected
-	})
-	if len(withProbe) == 0 {
+	selected := slices.DeleteFunc(slices.Clone(groups()), func(g *WorkloadGroup) bool { return g.DeletionTimestamp != nil || !e.Groups(g) })
+	slices.SortFunc(selected, func(x, y *WorkloadGroup) int { return strings.Compare(x.Name, y.Name) })
+	e.noteUnusedProbeFields(selected)
+
+	i := slices.IndexFunc(selected, func(g *WorkloadGroup) bool { return g.Spec.Probe.checkAnnotation() != "" })
+	if i < 0 {
 		return
 	}
 
-	first := slices.MinFunc(withProbe, func(x, y *WorkloadGroup) int { return strings.Compare(x.Name, y.Name) })
+	first := selected[i]
 	e.service.Annotations = maps.Clone(e.service.Annotations) // the map is shared with the ServiceEntry
 	e.service.Annotations[AnnotationCheck] = first.Spec.Probe.checkAnnotation()
 	e.checkOrigin = "probe of WorkloadGroup " + first.Name
