@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -23,6 +24,7 @@ func TestNodesAndControlPlane(t *testing.T) {
 	s.west.kubectl(t, "uncordon "+serverNode)
 	s.startFaultyServers(t)
 	t.Run("Placement", s.testPlacement)
+	t.Run("InternalTrafficPolicy", s.testInternalTrafficPolicy)
 	t.Run("FalseAlarms", s.testFalseAlarms)
 	t.Run("NodeReturns", s.testNodeReturns)
 	t.Run("APIServerDown", s.testAPIServerDown)
@@ -65,6 +67,65 @@ func (s shop) testPlacement(t *testing.T) {
 	}
 	s.west.kubectl(t, "label nodes --all topology.kubernetes.io/zone-")
 	require.NotContains(t, s.run(t, "status --context west"), "all replicas")
+}
+
+// nodeLocalExport selects the servers, which all run on serverNode.
+const nodeLocalExport = `
+apiVersion: v1
+kind: Service
+metadata: {name: node-local, namespace: shop, annotations: {isthmus.dev/export: "true"}}
+spec: {internalTrafficPolicy: Local, selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+`
+
+// testInternalTrafficPolicy has clients in east, and moves west's tunnel. It ends with a tunnel Pod on each node, as later tests need.
+func (s shop) testInternalTrafficPolicy(t *testing.T) {
+	s.west.apply(t, nodeLocalExport)
+	t.Cleanup(func() { s.west.kubectl(t, "-n shop delete service node-local") })
+	clients := s.startLoad(t, s.east, "load", "http://node-local.shop.global.")
+
+	t.Run("ClusterIPWorksOnlyBesideServers", func(t *testing.T) {
+		url := "http://" + s.west.service(t, "shop", "node-local").Spec.ClusterIP
+		s.startLoadOn(t, s.west, serverNode, "clients", url).awaitOnly(t, "west")
+		s.startLoadOn(t, s.west, clientNode, "clients", url).awaitOnly(t, "error")
+	})
+	clients.awaitOnly(t, "west")
+
+	for _, tt := range []struct {
+		name, cordoned string
+		nodes          []string
+	}{
+		{name: "TunnelAwayFromServers", cordoned: serverNode, nodes: []string{clientNode, clientNode}},
+		{name: "TunnelBesideServers", cordoned: clientNode, nodes: []string{serverNode, serverNode}},
+		{name: "TunnelOnBothNodes", nodes: []string{clientNode, serverNode}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s.restartTunnel(t, tt.cordoned, tt.nodes)
+
+			began := time.Now()
+			clients.awaitOnly(t, "west")
+			clients.requireNoErrors(t, began)
+		})
+	}
+}
+
+// restartTunnel replaces the Pods of west's tunnel while a node, or none, is cordoned. It waits until they run on the wanted nodes,
+// which are sorted, and the old Pods are gone, because those still serve their links.
+func (s shop) restartTunnel(t *testing.T, cordoned string, want []string) {
+	if cordoned != "" {
+		s.west.kubectl(t, "cordon "+cordoned)
+		defer s.west.kubectl(t, "uncordon "+cordoned)
+	}
+	s.west.kubectl(t, "-n isthmus rollout restart deployment isthmus-tunnel")
+	s.west.awaitRollout(t, "isthmus", "deployment/isthmus-tunnel")
+
+	const listNodes = "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o jsonpath={.items[*].spec.nodeName}"
+	await(t, waitTimeout, func() error {
+		got := slices.Sorted(strings.FieldsSeq(s.west.kubectl(t, listNodes)))
+		if !slices.Equal(got, want) {
+			return fmt.Errorf("the tunnel runs on %v, want %v", got, want)
+		}
+		return nil
+	})
 }
 
 // dropOn drops the packets that reach a node of west and match a rule, until the test ends or undo is called.
