@@ -172,10 +172,10 @@ func (in *serviceState) addLeavingNodes(chosen []string, found *gatewayResult) {
 	}
 }
 
-// countUnreachedPods counts and reports the ready Pods that get no remote traffic, because maxNodes has left out their
-// node, and the chosen nodes forward only to their own Pods.
+// countUnreachedPods counts and reports the ready Pods that get no remote traffic, because the chosen nodes forward
+// only to their own Pods. Their node may be cordoned, excluded from load balancers, unusable, or beyond maxNodes.
 func (in *serviceState) countUnreachedPods(chosen []string, found *gatewayResult) {
-	if len(chosen) < maxNodes || !in.keepsTrafficOnNode() {
+	if !in.keepsTrafficOnNode() {
 		return
 	}
 

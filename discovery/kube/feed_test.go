@@ -361,6 +361,32 @@ func TestExcludedNodeIsTheLastResort(t *testing.T) {
 	})
 }
 
+// TestPodsOnAvoidedNodesAreNoCapacity applies where a node forwards only to its own Pods.
+func TestPodsOnAvoidedNodesAreNoCapacity(t *testing.T) {
+	for name, avoid := range map[string]func(*corev1.Node){
+		"cordoned": func(n *corev1.Node) { n.Spec.Unschedulable = true },
+		"excluded": func(n *corev1.Node) { n.Labels = map[string]string{corev1.LabelNodeExcludeBalancers: ""} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				svc, avoided := web(), node("a", "198.51.100.1")
+				svc.Spec.Type = corev1.ServiceTypeNodePort
+				avoid(avoided)
+				f := feed(t, []metav1.Object{svc.DeepCopy(), pods("a", "a", "b"), avoided, node("b", "198.51.100.2")})
+				require.EqualValues(t, 3, f.get("shop", "web").Reached(), "b forwards to all Pods")
+
+				svc.Spec.ExternalTrafficPolicy = corev1.ServiceExternalTrafficPolicyLocal
+				f.put(svc)
+				require.EqualValues(t, 1, f.get("shop", "web").Reached())
+				require.Contains(t, f.log.String(), "its node ports forward to only 1 of 3 ready Pods")
+
+				f.drop(node("b", "198.51.100.2"))
+				require.EqualValues(t, 2, f.get("shop", "web").Reached(), "a is the last resort")
+			})
+		})
+	}
+}
+
 func TestRegionStaysWhileANodeHasIt(t *testing.T) {
 	in := func(name, region string) *corev1.Node {
 		n := node(name, "198.51.100.1")
