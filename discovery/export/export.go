@@ -154,7 +154,7 @@ func (in *serviceState) buildResult(r *report) Result {
 	noEndpoints := in.explainNoEndpoints(record, r)
 
 	awaits := found.awaitsAddress || found.awaitsCreation
-	if awaits {
+	if awaits && !in.isPathGone(published, &found) {
 		in.holdGateways(record)
 	}
 
@@ -181,6 +181,29 @@ func (in *serviceState) buildResult(r *report) Result {
 		Members:     overflow,
 		WantedBytes: wantedBytes(record, overflow),
 	}, r)
+}
+
+// isPathGone reports whether an object says that the published gateways will not return, although others are awaited. published may be nil.
+func (in *serviceState) isPathGone(published *discovery.Service, found *gatewayResult) bool {
+	if published == nil || len(published.Gateways) == 0 {
+		return false
+	}
+
+	hasType := func(wanted corev1.ServiceType) bool { // the user's Service, or the one that Isthmus creates for it
+		return in.Service.Spec.Type == wanted || len(found.create) > 0 && in.Opts.Expose.Type == wanted
+	}
+	mayReturn := func(g discovery.Gateway) bool {
+		switch g.Kind {
+		case discovery.GatewayLoadBalancer:
+			return hasType(corev1.ServiceTypeLoadBalancer)
+		case discovery.GatewayNodePort:
+			return hasType(corev1.ServiceTypeLoadBalancer) || hasType(corev1.ServiceTypeNodePort)
+		case discovery.GatewayAPI:
+			return !found.isRejected || found.awaitsRoute
+		}
+		return true
+	}
+	return !slices.ContainsFunc(published.Gateways, mayReturn)
 }
 
 // holdGateways lets the caller put back the earlier gateways while an object, such as a load balancer, is missing or

@@ -61,6 +61,7 @@ type gatewayResult struct {
 	// Whether a gateway is expected soon. If so, the Service may keep its earlier gateways: see Result.Awaits.
 	awaitsAddress  bool // an object should give the Service gateways, but has no address at the moment
 	awaitsCreation bool // an object in create does not exist yet, or was deleted
+	awaitsRoute    bool // one of the objects without an address is a route
 	// isRejected reports that a Gateway has rejected a route. The earlier gateways are gone, but the owner still wants that path.
 	isRejected bool
 
@@ -110,6 +111,7 @@ func (f *gatewayResult) mergeNext(next gatewayResult) {
 
 	// The rest accumulates. For example, a Service that falls back to the tunnel still awaits its load balancer.
 	f.awaitsAddress = f.awaitsAddress || next.awaitsAddress
+	f.awaitsRoute = f.awaitsRoute || next.awaitsRoute
 	f.isRejected = f.isRejected || next.isRejected
 	f.awaitsCreation = f.awaitsCreation || next.awaitsCreation
 	f.unusedFrontend = cmp.Or(f.unusedFrontend, next.unusedFrontend)

@@ -61,9 +61,9 @@ type SetInput struct {
 	Rollout   func(service Object, chosen []string, isServing map[string]bool) rollout.Nodes
 	// Note receives the findings that need no action. It may be nil.
 	Note func(finding.Finding)
-	// Awaits receives the name of each set with an entry whose object is missing or lacks its address. Any gateways that another
-	// set has lost were removed on purpose. It may be nil.
-	Awaits func(set string)
+	// Awaits is called for each entry whose object is missing or lacks its address, with the entry's set. onlyNodes reports that
+	// the object can have no other gateways than node ports. Any other gateways that are lost were removed on purpose. It may be nil.
+	Awaits func(set string, onlyNodes bool)
 	Opts   Options
 }
 
@@ -121,8 +121,8 @@ func (e *SetEntry) gateways(in *SetInput) (found []discovery.Gateway, problems [
 	if why != "" {
 		r.skip("%s", why)
 	}
-	if in.Awaits != nil && e.awaitsAddress(in, found, why) {
-		in.Awaits(e.Set)
+	if awaits, onlyNodes := e.awaitsAddress(in, found, why); awaits && in.Awaits != nil {
+		in.Awaits(e.Set, onlyNodes)
 	}
 
 	const format = "gateway set %s: %s %s: %s"
@@ -140,19 +140,19 @@ func (e *SetEntry) gateways(in *SetInput) (found []discovery.Gateway, problems [
 
 // awaitsAddress reports whether the entry's object should have other gateways than those that were found. why is the reason
 // if there are none.
-func (e *SetEntry) awaitsAddress(in *SetInput, found []discovery.Gateway, why string) bool {
+func (e *SetEntry) awaitsAddress(in *SetInput, found []discovery.Gateway, why string) (awaits, onlyNodes bool) {
 	if e.From != FromService || in.Service == nil {
-		return len(found) == 0
+		return len(found) == 0, false
 	}
 
 	svc, _ := in.Service(e.Object)
 	switch {
 	case svc == nil || svc.DeletionTimestamp != nil:
-		return true
+		return true, false
 	case svc.Spec.Type == corev1.ServiceTypeLoadBalancer: // its node ports only stand in
-		return len(found) == 0 || found[0].Kind != discovery.GatewayLoadBalancer
+		return len(found) == 0 || found[0].Kind != discovery.GatewayLoadBalancer, false
 	}
-	return why == addressMissing // of its nodes
+	return why == addressMissing, true
 }
 
 // resolveIngress returns the gateways of an Ingress, or why there are none.

@@ -159,7 +159,7 @@ func (s *routeSearch) addAtParent(route *Route, ref *ParentRef, portIndexes []in
 		case route.statusAt(ref) == routeRejected:
 			s.found.isRejected = true
 		default:
-			s.found.awaitsAddress = true
+			s.found.awaitsAddress, s.found.awaitsRoute = true, true
 		}
 		return parent.String() + " " + why
 	}

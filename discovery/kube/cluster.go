@@ -45,10 +45,10 @@ func (c *controller) buildClusterRecord() *discovery.Cluster {
 	}
 
 	localityNotes := c.addLocality(record, nodes)
-	sets, awaiting, setNotes := c.gatewaySets(settings.Gateways)
+	sets, awaited, setNotes := c.gatewaySets(settings.Gateways)
 	c.logFindings(clusterNotes, clusterItem, "", slices.Concat(localityNotes, setNotes))
 	record.GatewaySets = sets
-	c.holdSets(record.Name, record.GatewaySets, awaiting) // keeps addresses that a set has just lost
+	c.holdSets(record.Name, record.GatewaySets, awaited) // keeps addresses that a set has just lost
 
 	// Up to here, the tunnel's address was resolved and held as one more gateway set. Move it to record.Tunnel.
 	moveTunnelSet(record)
@@ -133,8 +133,8 @@ func (c *controller) publishedCluster(name string) *discovery.Cluster {
 }
 
 // gatewaySets resolves the configured entries to gateway sets, and logs their problems. The result may include
-// tunnelSet, an extra set that holds the tunnel's address. awaiting has the names of the sets that await an address.
-func (c *controller) gatewaySets(entries []export.SetEntry) (_ []discovery.GatewaySet, awaiting []string, notes []finding.Finding) {
+// tunnelSet, an extra set that holds the tunnel's address. awaited has the best rank of the addresses that each set awaits.
+func (c *controller) gatewaySets(entries []export.SetEntry) (_ []discovery.GatewaySet, awaited map[string]rank, notes []finding.Finding) {
 	in := export.SetInput{
 		Service: func(at export.Object) (*corev1.Service, []*discoveryv1.EndpointSlice) {
 			svc := getObject[corev1.Service](c.kinds.services, at.String())
@@ -145,17 +145,24 @@ func (c *controller) gatewaySets(entries []export.SetEntry) (_ []discovery.Gatew
 		Nodes:     c.kinds.node,
 		Balancers: c.kinds.balancers,
 		Rollout:   c.followRollouts(clusterItem),
-		Awaits:    func(set string) { awaiting = append(awaiting, set) },
 		Opts:      c.options,
 	}
 
+	awaited = map[string]rank{}
+	in.Awaits = func(set string, onlyNodes bool) {
+		if onlyNodes {
+			awaited[set] = max(awaited[set], rankNodePort)
+		} else {
+			awaited[set] = rankStatus
+		}
+	}
 	in.Note = func(note finding.Finding) { notes = append(notes, note) }
 	sets, problems := export.GatewaySets(append(slices.Clip(entries), c.kinds.tunnelEntries()...), in)
 	markTunnelGateways(sets)
 
 	c.source.metrics.gatewaySetProblems.Set(float64(len(problems)))
 	c.logFindings(gatewaySetProblems, clusterItem, "", finding.FromTexts(finding.ExportProblem, problems...))
-	return sets, awaiting, notes
+	return sets, awaited, notes
 }
 
 // syncNetworks updates the local Pod and Service CIDRs. A change can invalidate gateway addresses, so it requeues the

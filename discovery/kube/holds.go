@@ -23,7 +23,7 @@ import (
 //  1. The gateways are lost. The deadline is set to holdDown from now.
 //  2. Until then, each build puts the published gateways back, except addresses that another Service has got (reassigned.go).
 //  3. The deadline passes, and the record is built without them. The deadline stays stored, so that no second hold starts.
-//  4. The deadline is deleted when the new gateways rank as high as the published ones, or no address is awaited any more.
+//  4. The deadline is deleted when the new gateways rank as high as the published ones, or their kind is not awaited any more.
 //     That also ends a hold early, as when a Gateway rejects the route, or a Service changes its type.
 
 // holdDown is how long a service or a gateway set keeps the addresses that its objects have lost. Controllers of load
@@ -103,7 +103,7 @@ func (c *controller) holdService(key cache.ObjectName, record *discovery.Service
 //
 // A set is held even if the objects that supplied its addresses were deleted: watcher.yaml still asks for the set, and an empty
 // set makes most of a cluster unreachable.
-func (c *controller) holdSets(cluster string, sets []discovery.GatewaySet, awaiting []string) {
+func (c *controller) holdSets(cluster string, sets []discovery.GatewaySet, awaited map[string]rank) {
 	delete(c.holds.addresses, clusterItem)
 	published := c.publishedCluster(cluster)
 	if published == nil {
@@ -113,12 +113,11 @@ func (c *controller) holdSets(cluster string, sets []discovery.GatewaySet, await
 	for i := range sets {
 		set := &sets[i]
 		key := holdKey{record: clusterItem, set: set.Name}
-		if !slices.Contains(awaiting, set.Name) { // a later loss starts a new hold
+		before := gatewaysOfSet(published, set.Name)
+		if awaited[set.Name] < c.rankOfSource(set.Name, before) { // they will not return, and a later loss starts a new hold
 			delete(c.holds.deadlines, key)
 			continue
 		}
-
-		before := gatewaysOfSet(published, set.Name)
 		if !c.updateHold(key, before, set.Gateways) {
 			continue
 		}
@@ -129,6 +128,18 @@ func (c *controller) holdSets(cluster string, sets []discovery.GatewaySet, await
 			set.Gateways = kept
 		}
 	}
+}
+
+// rankOfSource returns the rank of the published gateways of a set. Those of the tunnel have one kind, so their port has to tell
+// whether they are nodes: a load balancer listens on the Service's own port.
+func (c *controller) rankOfSource(set string, published []discovery.Gateway) rank {
+	if set == tunnelSet && len(published) > 0 {
+		hasPublishedPort := func(e export.SetEntry) bool { return e.Gateway.Port == published[0].Port }
+		if !slices.ContainsFunc(c.kinds.tunnelEntries(), hasPublishedPort) {
+			return rankNodePort
+		}
+	}
+	return bestRank(published)
 }
 
 // gatewaysOfSet returns the gateways of a set in a cluster's record. A set that is new in watcher.yaml has none.
