@@ -30,14 +30,30 @@ var changes = map[string]func(*simulation, target){
 	"address changes":      (*simulation).assignAddress,
 	"address is passed on": (*simulation).passOnAddress,
 	"re-creation":          (*simulation).recreate,
+	"route is accepted":    (*simulation).acceptRoute,
+	"route is rejected":    (*simulation).rejectRoute,
+	"route status flaps":   (*simulation).flapRoute,
 }
 
-// applyRandomChange changes a Service, or sometimes creates one in a further cluster.
+// gatewayChanges are those that also happen to a shared gateway.
+var gatewayChanges = []string{"edit of the type", "edit of the type", "address goes", "address changes", "rolling update"}
+
+// applyRandomChange usually changes a team's Service. Sometimes it changes nodes or a shared gateway, or creates a Service in a further
+// cluster.
 func (s *simulation) applyRandomChange() {
 	for {
 		c, name := oneOf(s.random, s.clusters...), oneOf(s.random, serviceNames...)
+		choices := slices.Sorted(maps.Keys(changes))
+		switch draw := s.random.IntN(8); {
+		case draw == 0:
+			oneOf(s.random, s.addNode, s.addNode, s.removeNode, s.toggleExclusion)(c)
+			return
+		case draw == 1 && c.sharedGateway != nil:
+			name, choices = sharedGatewayName, gatewayChanges
+		}
+
 		if svc := c.services[name]; svc != nil {
-			change := oneOf(s.random, slices.Sorted(maps.Keys(changes))...)
+			change := oneOf(s.random, choices...)
 			s.tell("%s in %s: %s", name, c.name, change)
 			changes[change](s, target{svc, c, name})
 			return
@@ -79,6 +95,9 @@ func (s *simulation) create(c *cluster, name string) {
 		c.assignNodePorts(svc)
 	})
 	s.assignAddress(target{svc, c, name})
+	if s.random.IntN(3) == 0 {
+		s.acceptRoute(target{svc, c, name})
+	}
 	for range oneOf(s.random, 0, 1, 1, 1, 2) {
 		s.startPod(target{svc, c, name})
 	}
@@ -91,8 +110,12 @@ func (s *simulation) recreate(to target) {
 }
 
 func (s *simulation) startPod(to target) {
+	s.startPodOn(to, oneOf(s.random, to.cluster.presentNodes()...))
+}
+
+func (s *simulation) startPodOn(to target, node int) {
 	s.edit(to.cluster, func() {
-		to.pods = append(to.pods, pod{addr: to.cluster.privateAddr(), node: s.random.IntN(nodesPerCluster)})
+		to.pods = append(to.pods, pod{addr: to.cluster.privateAddr(), node: node})
 	})
 	s.delay()
 	s.edit(to.cluster, func() { to.pods[len(to.pods)-1].phase = ready })
@@ -188,6 +211,37 @@ func (s *simulation) assignAddress(to target) {
 	s.tell("%s in %s has the address %s", to.name, to.cluster.name, to.balancer)
 }
 
+// setRoute gives a Service a route with a status. A Gateway has no address of a headless Service to forward to.
+func (s *simulation) setRoute(to target, status routeStatus) {
+	if !to.isHeadless() {
+		s.edit(to.cluster, func() { to.route = status })
+	}
+}
+
+func (s *simulation) acceptRoute(to target) {
+	if to.route == noRoute {
+		s.tell("%s in %s gets a route", to.name, to.cluster.name)
+		s.setRoute(to, pending)
+		s.delay()
+	}
+	s.setRoute(to, accepted)
+}
+
+func (s *simulation) rejectRoute(to target) {
+	s.acceptRoute(to)
+	s.delay()
+	s.tell("its Gateway rejects the route")
+	s.setRoute(to, rejected)
+}
+
+func (s *simulation) flapRoute(to target) {
+	if before := to.route; before != noRoute {
+		s.setRoute(to, pending)
+		s.delay()
+		s.setRoute(to, before)
+	}
+}
+
 // passOnAddress moves the address of a load balancer to the cluster's other Service, as when a pinned address is reassigned.
 func (s *simulation) passOnAddress(from target) {
 	addr, c := from.balancer, from.cluster
@@ -198,7 +252,7 @@ func (s *simulation) passOnAddress(from target) {
 	s.wait(oneOf(s.random, 0, time.Second, 20*time.Second))
 
 	for name, other := range c.services {
-		if name == from.name || other.isHeadless() {
+		if name == from.name || name == sharedGatewayName || other.isHeadless() {
 			continue
 		}
 		s.tell("%s in %s is a LoadBalancer with the address %s", name, c.name, addr)

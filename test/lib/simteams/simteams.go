@@ -1,8 +1,9 @@
 // Package simteams does what teams do to their Services on ordinary days, and judges each global name beside the ordinary one.
 //
-// A seed generates three clusters and a sequence of rollouts, edits and re-creations (changes.go). Kubernetes is a model
-// (cluster.go, objects.go). The instanceers, replication, health checks, the planner of virtual IPs and the plugin are real
-// (watchers.go, proxy.go). promises.go says what clients in the first cluster may expect. Run it in a bubble of testing/synctest.
+// A seed generates three clusters and a sequence of rollouts, edits and re-creations (changes.go), while nodes come and go (nodes.go).
+// Kubernetes is a model (cluster.go, objects.go). The watchers' sources, replication, health checks, the planner of virtual IPs and the
+// plugin are real (watchers.go, proxy.go). promises.go says what clients in the first cluster may expect. Run it in a bubble of
+// testing/synctest.
 package simteams
 
 import (
@@ -16,6 +17,7 @@ import (
 
 	"github.com/coredns/coredns/plugin"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 )
 
@@ -39,20 +41,23 @@ type simulation struct {
 	t      *testing.T
 	random *rand.Rand
 
-	mu       sync.Mutex // guards the clusters' Services, which health checks read
+	mu       sync.Mutex // guards the clusters' Services and nodes, which health checks read
 	clusters []*cluster // the clients are in the first
 	proxy    proxy
+	table    *discovery.Table // of the clients' watcher
 	agent    plugin.Handler
 	draw     uint64 // the agent's random number
 
 	began   time.Time
 	story   []string            // what has happened, for the message of a failure
 	history map[instance][]fact // one for each tick
+	regions map[*cluster]string // as the clients' watcher last had them
 }
 
 // Check runs one seed, and fails the test if a promise is broken.
 func Check(t *testing.T, seed uint64, serve Serve) {
 	s := &simulation{t: t, random: rand.New(rand.NewPCG(seed, 0)), began: time.Now(), history: map[instance][]fact{}}
+	s.regions = map[*cluster]string{}
 	for number, name := range []string{"west", "east", "north"} {
 		s.clusters = append(s.clusters, newCluster(name, number, s.random))
 	}
@@ -90,6 +95,7 @@ func (s *simulation) wait(d time.Duration) {
 		for _, name := range serviceNames {
 			s.checkPromises(name)
 		}
+		s.checkRegions()
 	}
 }
 

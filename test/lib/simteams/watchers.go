@@ -80,6 +80,7 @@ func (s *simulation) startWatchers(serve Serve) {
 		w.others = slices.Concat(watchers[:i], watchers[i+1:])
 		w.Attach(w)
 	}
+	s.table = watchers[0].table
 
 	for _, w := range watchers {
 		decider := answer.New(answer.Source{Table: w.table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}, discard)
@@ -120,17 +121,22 @@ func (s *simulation) exporterParts(w *watcher, decider *answer.Decider) []part {
 		record.Tunnel = []discovery.Gateway{{Addresses: addrs, Port: tunnelPort, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS}}
 	}
 
+	settings := kube.Settings{Cluster: record, Expose: &export.Expose{Tunnel: c.hasTunnel}}
+	if c.sharedGateway != nil {
+		at := export.Object{Namespace: namespace, Name: sharedGatewayName}
+		settings.Gateways = []export.SetEntry{{Set: discovery.DefaultGatewaySet, From: export.FromService, Object: at}}
+	}
+
 	source, err := kube.New(kube.Config{
-		Settings: kube.Settings{Cluster: record, Expose: &export.Expose{Tunnel: c.hasTunnel}},
+		Settings: settings,
 		Table:    w.table,
 		Feed: func(ctx context.Context, stores map[string]kube.Store, ready func()) {
 			s.mu.Lock()
 			c.stores = stores
 			s.mu.Unlock()
 
-			for node := range nodesPerCluster {
-				_ = stores["Node"].Update(c.nodeObject(node)) // the answers show a missing node
-			}
+			c.feedInfrastructure(s.t)
+			c.feedObjects(s.t)
 			ready()
 			<-ctx.Done()
 		},
@@ -210,6 +216,9 @@ func (s *simulation) replyAt(to netip.AddrPort) (isReachable, isAccepted bool) {
 	defer s.mu.Unlock()
 
 	for _, c := range s.clusters {
+		if c.isGateway(to.Addr()) { // it accepts connections whatever becomes of its route
+			return true, to.Port() == gatewayPort
+		}
 		if svc := c.services[c.serviceAt(to)]; svc != nil {
 			isProxy := c.acceptsWithoutPods && to.Addr() == svc.balancer
 			return true, isProxy || svc.hasPodIn(ready) || svc.hasPodIn(terminating)
