@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
@@ -22,13 +23,14 @@ const maxEarly = 16 << 10
 type Early struct {
 	frames       []byte // the data so far, encoded for a link
 	payloadBytes atomic.Int64
-	clientGone   bool
+	giveUpAt     time.Time       // zero until reading from the client has failed
 	buffer       *account.Buffer // is charged for frames; may be nil
 
 	source Source // has the client's further data; nil if none follows
 }
 
-// Source is a client whose early data is read while its request waits for the response.
+// Source is a client whose early data is read while its request waits for the response. After a reset, each Receive must
+// fail again, because the reset is passed on only when a server has accepted.
 type Source interface {
 	Side
 	// SetReadDeadline interrupts Receive.
@@ -56,14 +58,15 @@ func (e *Early) ChargeTo(b *account.Buffer) { e.buffer = b }
 // Len returns how many bytes the client has sent so far.
 func (e *Early) Len() int { return int(e.payloadBytes.Load()) }
 
-// ClientGone reports whether the client has reset its connection.
-func (e *Early) ClientGone() bool { return e.clientGone }
+// ClientGone reports whether the client has reset its connection, and no server is needed any more. Data that precedes the
+// reset gets FlushTime to reach one.
+func (e *Early) ClientGone() bool { return !e.giveUpAt.IsZero() && !time.Now().Before(e.giveUpAt) }
 
 // After returns a request's frame, followed by the frames of the early data so far.
 func (e *Early) After(r Request) []byte { return append(r.Frame(), e.frames...) }
 
-// Forward starts a goroutine that sends the client's further data to w, and keeps a copy. The goroutine calls onClientGone if the
-// client resets its connection.
+// Forward starts a goroutine that sends the client's further data to w, and keeps a copy. The goroutine calls onClientGone as soon
+// as ClientGone is true.
 //
 // stop ends the goroutine and waits for it. It interrupts a read from the client, but not a write: while w blocks, so does stop.
 func (e *Early) Forward(w io.Writer, onClientGone func()) (stop func()) {
@@ -72,13 +75,23 @@ func (e *Early) Forward(w io.Writer, onClientGone func()) (stop func()) {
 	}
 
 	_ = e.source.SetReadDeadline(time.Time{}) // if this fails, so does Receive
-	stopped := make(chan struct{})
+	stopping, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
-		e.copyFromClient(w, onClientGone)
+		e.copyFromClient(w)
+		if e.giveUpAt.IsZero() {
+			return
+		}
+
+		select {
+		case <-time.After(time.Until(e.giveUpAt)):
+			onClientGone()
+		case <-stopping:
+		}
 	}()
 
 	return func() {
+		close(stopping)
 		_ = e.source.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past wakes the goroutine
 		<-stopped
 		_ = e.source.SetReadDeadline(time.Time{})
@@ -86,14 +99,11 @@ func (e *Early) Forward(w io.Writer, onClientGone func()) (stop func()) {
 }
 
 // copyFromClient keeps and sends the client's data until maxEarly is reached, or either side fails or is interrupted.
-func (e *Early) copyFromClient(w io.Writer, onClientGone func()) {
-	for len(e.frames) < maxEarly {
+func (e *Early) copyFromClient(w io.Writer) {
+	for len(e.frames) < maxEarly && e.giveUpAt.IsZero() {
 		c, err := e.source.Receive(maxEarly - len(e.frames))
 		if err != nil {
-			e.clientGone = !errors.Is(err, io.EOF) && !errors.Is(err, os.ErrDeadlineExceeded)
-			if e.clientGone {
-				onClientGone()
-			}
+			e.noteReceiveError(err)
 			return
 		}
 
@@ -109,6 +119,17 @@ func (e *Early) copyFromClient(w io.Writer, onClientGone func()) {
 		if err != nil {
 			return // the reader of the response learns more about the failure
 		}
+	}
+}
+
+// noteReceiveError decides how much longer the connection is worth opening.
+func (e *Early) noteReceiveError(err error) {
+	switch {
+	case errors.Is(err, io.EOF), errors.Is(err, os.ErrDeadlineExceeded): // the client is still there
+	case errors.Is(err, syscall.ECONNRESET) && e.Len() > 0:
+		e.giveUpAt = time.Now().Add(FlushTime)
+	default:
+		e.giveUpAt = time.Now()
 	}
 }
 

@@ -81,7 +81,7 @@ func (p *Pool) Open(
 			return nil, Response{}, nil, ErrLost
 		}
 		isClusterDown := errors.Is(err, errOverdue) && p.IsDown()
-		if isClusterDown || early.clientGone || ctx.Err() != nil {
+		if isClusterDown || early.ClientGone() || ctx.Err() != nil {
 			return nil, Response{}, nil, ErrDown
 		}
 	}

@@ -2,6 +2,10 @@ package link
 
 import "time"
 
+// FlushTime is how long a reset waits for the bytes before it while they make no progress. Meanwhile the connection keeps
+// its slot, and delays no other connection.
+const FlushTime = 5 * time.Second
+
 // Side is one end of a connection that the tunnel copies: a stream on a link, a socket, or the datagrams of one UDP
 // client. One goroutine receives from it, and another one sends to it.
 type Side interface {
@@ -17,7 +21,7 @@ type Side interface {
 	Send(Chunk) error
 	// SendEnd ends the sending direction, after all that was sent.
 	SendEnd() error
-	// SendReset resets both directions, after all that was sent.
+	// SendReset resets both directions, after all that was sent. It may wait for a slow receiver, until Abort is called.
 	SendReset()
 
 	// Any goroutine may call the remaining methods at any time.

@@ -25,16 +25,14 @@ import (
 //   - A regular end is passed on as a half-close (passEnd). After both directions have ended, both sides are closed.
 //   - A failed read is passed on as a reset, after the bytes that came before it (passReset). That is also what happens
 //     when the link to the remote tunnel dies: reading the stream fails, and the local client or server is reset.
-//   - After a failed write, the other direction gets a few seconds to deliver the rest and the reset (handOverReset).
+//   - After a failed write, the other direction delivers the rest and the reset (handOverReset).
+//   - A reset overtakes earlier bytes only if their receiver has stopped taking them for link.FlushTime.
 //
 // The goroutine that returns last calls conclude. The tunnel can also end a bridge at any time:
 //
 //   - abort resets both sides at once, which makes both goroutines fail.
 //   - abortWithCause records a cause for the access log, such as an idle timeout, and then aborts.
 //   - expire does the same as abortWithCause, for a UDP flow. That counts as no failure.
-
-// flushTime is how long the surviving side gets to take the last bytes of a side that was reset.
-const flushTime = 5 * time.Second
 
 // bridge is one open connection or UDP flow. Its creator sets the fields that describe the connection, and must then call
 // Tunnel.track before start.
@@ -65,8 +63,8 @@ type bridge struct {
 
 	// The progress. send updates it, and the checks for idle, stalled and dead connections read it (bridges.go, liveness.go).
 	chunks         atomic.Int64 // copied in both directions
-	pendingSends   atomic.Int32 // goroutines that wait for either side to take a chunk
-	sendingToLocal atomic.Bool  // a goroutine waits for the local side to take a chunk
+	pendingSends   atomic.Int32 // goroutines that wait for either side to take a chunk, or the bytes before a reset
+	sendingToLocal atomic.Bool  // one of them waits for the local side
 	activity       activity     // what bridgeSet.inspect remembers between its calls; guarded by that set's lock
 }
 
@@ -128,6 +126,9 @@ func (b *bridge) pump(dst, src link.Side, bytes prometheus.Counter) {
 			return
 		}
 
+		if b.isDone() { // the other direction has failed, and dst has taken a chunk since: see handOverReset
+			dst.LimitSend(time.Now().Add(link.FlushTime))
+		}
 		if err := b.send(dst, c, bytes); err != nil {
 			b.handOverReset(dst, src)
 			return
@@ -137,20 +138,30 @@ func (b *bridge) pump(dst, src link.Side, bytes prometheus.Counter) {
 
 // send sends a chunk, counts it and releases it. The chunk's memory is charged while it waits for dst.
 func (b *bridge) send(dst link.Side, c link.Chunk, bytes prometheus.Counter) error {
-	if dst == b.local {
-		b.sendingToLocal.Store(true)
-		defer b.sendingToLocal.Store(false)
-	}
-
-	b.pendingSends.Add(1)
+	b.beginSend(dst)
 	b.buffer.Add(cap(c))
 	err := dst.Send(c)
 	b.buffer.Add(-cap(c))
-	b.pendingSends.Add(-1)
+	b.endSend(dst)
 
 	b.countChunk(c, bytes)
 	c.Release()
 	return err
+}
+
+// beginSend shows the periodic checks that a goroutine waits for dst, until endSend.
+func (b *bridge) beginSend(dst link.Side) {
+	b.pendingSends.Add(1)
+	if dst == b.local {
+		b.sendingToLocal.Store(true)
+	}
+}
+
+func (b *bridge) endSend(dst link.Side) {
+	b.pendingSends.Add(-1)
+	if dst == b.local {
+		b.sendingToLocal.Store(false)
+	}
 }
 
 func (b *bridge) countChunk(c link.Chunk, bytes prometheus.Counter) {
@@ -187,22 +198,32 @@ func (b *bridge) watchHalfClosed(dst, src link.Side) {
 	}
 
 	// WaitGone also returns for a flow, or a stream that its peer has closed. The other direction then ends the connection.
-	if hasVanished || wasDone { // done without two regular ends means that the other direction has failed
+	switch {
+	case hasVanished:
 		b.passReset(dst, src)
+	case wasDone: // the other direction has failed. It may still be delivering its last bytes, so src stays open
+		b.sendReset(dst)
 	}
 }
 
 // passReset passes on the failure of src. dst first gets all that was sent to it.
 func (b *bridge) passReset(dst, src link.Side) {
 	b.markFailed(src)
-	dst.SendReset()
+	b.sendReset(dst)
 	src.Abort()
 }
 
+// sendReset resets dst after all that was sent to it. While it waits, the connection counts against Limits.Stalled.
+func (b *bridge) sendReset(dst link.Side) {
+	b.beginSend(dst)
+	dst.SendReset()
+	b.endSend(dst)
+}
+
 // handOverReset ends a direction whose receiver dst was reset. The other direction resets src, after delivering what dst had sent
-// before: in pump when its read of dst fails, or else in watchHalfClosed. The deadline keeps a slow src from delaying that.
+// before: in pump when its read of dst fails, or else in watchHalfClosed. The deadline keeps a stalled src from delaying that.
 func (b *bridge) handOverReset(dst, src link.Side) {
-	src.LimitSend(time.Now().Add(flushTime))
+	src.LimitSend(time.Now().Add(link.FlushTime))
 	b.markFailed(dst)
 }
 

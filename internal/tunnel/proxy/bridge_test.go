@@ -2,10 +2,16 @@ package proxy
 
 import (
 	"context"
+	"net"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
@@ -53,7 +59,59 @@ func TestHalfClosedBridge(t *testing.T) {
 
 			require.Error(t, done.Err(), "the second direction has not ended")
 			require.Equal(t, tt.wantReset, local.isReset)
+			require.False(t, remote.isReset, "the second direction may still be delivering")
+
+			b.conclude()
 			require.Equal(t, tt.wantReset, remote.isReset)
+		})
+	}
+}
+
+// resetStream is a link.Side like a stream that its peer has reset after some chunks of one byte.
+type resetStream struct {
+	closedStream
+	unread int
+}
+
+func (s *resetStream) LimitSend(time.Time) {}
+
+func (s *resetStream) Receive(int) (link.Chunk, error) {
+	if s.unread == 0 {
+		return nil, syscall.ECONNRESET
+	}
+	s.unread--
+	return link.NewChunk(1)[:link.HeaderSize+1], nil
+}
+
+// After a failed write to the server, its last bytes may take any time, but not stall.
+func TestHandOverReset(t *testing.T) {
+	const sent = 10
+	for pause, want := range map[time.Duration]int{link.FlushTime - time.Second: sent, link.FlushTime + time.Second: 1} {
+		t.Run("the client pauses for "+pause.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client, accepted := net.Pipe()
+				b := &bridge{
+					local: newSocketSide(accepted, false, nil), remote: &resetStream{unread: sent},
+					request: link.Request{Trace: &link.Trace{}},
+					buffer:  account.New(account.Config{Memory: 1 << 20}).Buffer(account.Owner{}, func() {}),
+				}
+				b.done, b.markDone = context.WithCancel(t.Context())
+
+				b.handOverReset(b.remote, b.local)
+				go func() {
+					b.pump(b.local, b.remote, prometheus.NewCounter(prometheus.CounterOpts{Name: "bytes"}))
+					b.conclude()
+				}()
+
+				got := 0
+				for ; ; got++ {
+					if _, err := client.Read(make([]byte, 1)); err != nil {
+						break
+					}
+					time.Sleep(pause)
+				}
+				require.Equal(t, want, got)
+			})
 		})
 	}
 }

@@ -27,6 +27,7 @@ type socketSide struct {
 	countDrop func()      // counts a datagram that was not sent; may be nil for TCP
 	sentEnd   atomic.Bool // the direction to the peer is closed
 
+	hasReadReset     bool      // Receive has reported a reset. Only Receive uses it
 	nextSilenceCheck time.Time // the peer cannot count as dead before this time. Only isSilent uses it
 
 	muteMu sync.Mutex // guards muted
@@ -45,12 +46,16 @@ func newSocketSide(conn net.Conn, udp bool, countDrop func()) *socketSide {
 }
 
 func (s *socketSide) Receive(limit int) (link.Chunk, error) {
+	if s.hasReadReset {
+		return nil, syscall.ECONNRESET
+	}
 	c, err := s.readChunk(limit)
 
 	// The kernel reports a reset only once. If it has reported it to a write, the next read sees a regular end.
 	if errors.Is(err, io.EOF) && !s.sentEnd.Load() && s.wasReset() {
 		err = syscall.ECONNRESET
 	}
+	s.hasReadReset = errors.Is(err, syscall.ECONNRESET)
 	return c, err
 }
 
@@ -146,8 +151,10 @@ func (s *socketSide) SendEnd() error {
 	return s.conn.Close()
 }
 
-// SendReset closes regularly if the end was sent: a reset would discard the bytes that the kernel still has for the peer.
+// SendReset closes regularly if the end was sent. Even then it flushes first, because the kernel resets a closed connection
+// whose peer still sends.
 func (s *socketSide) SendReset() {
+	socket.Flush(s.conn, link.FlushTime)
 	if s.sentEnd.Load() {
 		_ = s.Close()
 	} else {

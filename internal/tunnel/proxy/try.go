@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"syscall"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
@@ -91,9 +92,10 @@ func (o *opening) tryDirect(ctx context.Context, addrs []Peer, r link.Request) t
 	}
 
 	// Send the bytes that the client has sent while earlier clusters were tried. If that fails, the server may have received some
-	// of them, so the result is resultLost.
+	// of them, so the result is resultLost. But a reset is left to the bridge, which first delivers what the server has sent.
 	remote := newSocketSide(server.Conn, r.UDP, o.t.metrics.dropCounter(r.Service, dropSend))
-	if err := o.early.Replay(remote); err != nil {
+	err = o.early.Replay(remote)
+	if isReset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE); err != nil && !isReset {
 		remote.Abort()
 		server.release()
 		return tryResult{kind: resultLost}

@@ -10,6 +10,8 @@ import (
 	"net"
 	"syscall"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // socketBuffer bounds what the kernel holds in each direction for a client or server that stops reading. It is enough for
@@ -41,6 +43,26 @@ func LimitUnsent(c net.Conn, bytes int) {
 func Watch(c net.Conn) {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 73})
+	}
+}
+
+// Flush waits until the peer has acknowledged all that was written, so that a reset discards nothing. It gives up when
+// either end closes the connection, or the peer has acknowledged nothing for the timeout.
+func Flush(c net.Conn, timeout time.Duration) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return
+	}
+
+	// The kernel has no event for an empty queue. The pauses grow, so that many stalled peers cost little CPU time.
+	const minPause, maxPause = time.Millisecond, 200 * time.Millisecond
+	left, lastProgress := unacknowledged(tcp), time.Now()
+	for polls := 0; left > 0 && time.Since(lastProgress) < timeout; polls++ {
+		time.Sleep(backoff.Delay(minPause, maxPause, polls))
+		if stillLeft := unacknowledged(tcp); stillLeft < left {
+			left = stillLeft
+			lastProgress = time.Now()
+		}
 	}
 }
 

@@ -47,6 +47,18 @@ func tcpInfo(c *net.TCPConn) (info *unix.TCPInfo, closed bool) {
 	return info, closed
 }
 
+// unacknowledged returns how many written bytes the peer has not acknowledged yet. It returns 0 if the connection has ended,
+// because then the peer never will.
+func unacknowledged(c *net.TCPConn) (bytes int) {
+	if Aborted(c) {
+		return 0
+	}
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { bytes, _ = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
+	}
+	return bytes
+}
+
 // sinceLastReceived returns the time since the peer has last sent data or an acknowledgement.
 func sinceLastReceived(info *unix.TCPInfo) time.Duration {
 	return time.Duration(min(info.Last_ack_recv, info.Last_data_recv)) * time.Millisecond

@@ -15,6 +15,9 @@ func Aborted(net.Conn) bool { return false }
 // hasPeerClosed cannot ask the kernel on this system.
 func hasPeerClosed(uintptr) bool { return false }
 
+// unacknowledged cannot ask the kernel on this system, so Flush does not wait.
+func unacknowledged(*net.TCPConn) int { return 0 }
+
 // limitUnsent sets the send buffer. That also bounds the bytes in flight, so it never goes below socketBuffer.
 func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(max(bytes, socketBuffer)) }
 
