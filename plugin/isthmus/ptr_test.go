@@ -2,6 +2,7 @@ package isthmus_test
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -32,8 +34,8 @@ ANY  9.100.51.198.in-addr.arpa.     "RFC8482" ""
 PTR  254.169.254.169.in-addr.arpa.  NXDOMAIN
 PTR  ` + ip6("2001:db8::7") + `  north.gateway.global.
 # a ClusterIP of the local cluster, though another cluster has an endpoint of that address
-PTR  1.0.1.10.in-addr.arpa.         user-service.production.global.
-PTR  ` + ip6("fd00:1::1") + `    user-service.production.global.
+PTR  1.0.1.10.in-addr.arpa.         west.user-service.production.global.
+PTR  ` + ip6("fd00:1::1") + `    west.user-service.production.global.
 PTR  1.0.2.10.in-addr.arpa.         NXDOMAIN
 # endpoints with a host name
 PTR  1.9.1.10.in-addr.arpa.         orders-0.west.orders.production.global.
@@ -70,6 +72,57 @@ SRV  _http._tcp.south.gateway.global.  NXDOMAIN
 `)
 }
 
+// Each PTR target resolves to the address, wherever the service's clients go. Only a virtual IP that DNS does not return at the
+// moment is exempt, because no name has it then.
+func TestReverseNamesResolveBack(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		flip := func(label string) bool { return rapid.Bool().Draw(rt, label) }
+		w := newWorld(t)
+		for i, name := range []string{"west", "east"} {
+			c := cluster(name, name+"/a", gateway(443, fmt.Sprint("192.0.2.", i+1)))
+			c.Drained = flip("drained")
+			ready := rapid.Uint32Range(0, 2).Draw(rt, "ready")
+			web := service("web.shop", ready, 2, fmt.Sprintf("10.%d.0.1", i+1), fmt.Sprintf("fd00:%d::1", i+1))
+			db := headless("db.shop", fmt.Sprintf("10.%d.0.2", i+1))
+			if flip("tunnel") {
+				c.Tunnel = []discovery.Gateway{{
+					Addresses: addresses(fmt.Sprint("192.0.2.1", i)), Port: 7947, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS,
+				}}
+				web.Tunnel, db.Tunnel = true, true
+			}
+			w.publish(c, web, db)
+		}
+
+		view := *w.view.Load()
+		modes := []discovery.VirtualIPs{discovery.VirtualIPsNever, discovery.VirtualIPsNeeded, discovery.VirtualIPsAlways}
+		view.VirtualIPs = rapid.SampledFrom(modes).Draw(rt, "virtual IPs")
+		w.view.Store(&view)
+		if flip("virtual IP exists") {
+			w.lead(map[discovery.Key]string{"web.shop": "10.96.0.7"})
+		}
+
+		s := w.serveZones("global in-addr.arpa ip6.arpa")
+		named := []string{"10.1.0.1", "fd00:1::1", "10.1.0.2", "192.0.2.1", "192.0.2.2"}
+		if s.answer("web.shop.global A") == "10.96.0.7" {
+			named = append(named, "10.96.0.7")
+		}
+		for _, addr := range named {
+			reverse, err := dns.ReverseAddr(addr)
+			require.NoError(rt, err)
+			qtype := " A"
+			if netip.MustParseAddr(addr).Is6() {
+				qtype = " AAAA"
+			}
+
+			targets := recordData(s.exchange(query(reverse + " PTR")).Answer)
+			require.NotEmpty(rt, targets, addr)
+			for _, target := range targets {
+				require.Contains(rt, recordData(s.exchange(query(target+qtype)).Answer), addr, target)
+			}
+		}
+	})
+}
+
 // A change is seen within seconds, also that of a host name or of the local cluster.
 func TestReverseZonesFollowChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { testReverseZonesFollowChanges(t) })
@@ -85,7 +138,7 @@ func testReverseZonesFollowChanges(t *testing.T) {
 	w.publish(cluster("west", west, hostGateway("lb.example")), south)
 	time.Sleep(soon)
 	s.dig(`
-PTR  88.0.1.10.in-addr.arpa.    south.gateway.global.
+PTR  88.0.1.10.in-addr.arpa.    west.south.gateway.global.
 PTR  10.0.1.127.in-addr.arpa.   NXDOMAIN
 # a service's name comes before that of gateways, an alias after it
 A  south.gateway.global.  10.1.0.88

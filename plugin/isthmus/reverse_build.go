@@ -17,7 +17,8 @@ import (
 
 // This file collects the names that PTR records point to. Without the zone, they are:
 //
-//	web.shop            a local ClusterIP, or a virtual IP of the service
+//	web.shop            a virtual IP of the service
+//	west.web.shop       a local ClusterIP, because web.shop has another address after a failover
 //	east.web.shop       the virtual IP of one of its clusters
 //	db-0.east.db.shop   a member of a headless service, or its virtual IP
 //	east.gateway        a gateway of a cluster
@@ -94,7 +95,7 @@ func (b *reverseBuilder) addService(e *discovery.Entry) {
 
 		isLocal := c.Cluster == b.localCluster
 		if isLocal {
-			b.addLocal(e.Key, c.Service.ClusterIPs)
+			b.addLocal(answer.ClusterKey(c.Cluster, e.Key), c.Service.ClusterIPs)
 		}
 		if c.Service.Kind != discovery.KindHeadless {
 			continue
