@@ -9,3 +9,6 @@ import (
 func (p *Plan) Render(namespace string, pods []*discoveryv1.EndpointSlice) (*corev1.Service, []*discoveryv1.EndpointSlice) {
 	return p.render(namespace, pods, localTunnel{})
 }
+
+// PlanTunnel is planTunnel.
+var PlanTunnel = planTunnel

@@ -48,6 +48,7 @@ type Plan struct {
 
 	// Only a plan for the Multi-Cluster Services API has these: see Standard.
 	serviceImport *mcsv1beta1.ServiceImport
+	families      []corev1.IPFamily // those in which the virtual IP leads somewhere; empty if both do
 	portNames     map[port]string
 	hostnames     map[member]string // nil unless the service is headless
 }

@@ -51,6 +51,13 @@ type clusters map[string]*discovery.Service
 // plan decides for clients in west.
 func plan(t *testing.T, all clusters, rules locality.Rules, states *discovery.GatewayStates) *virtual.Plan {
 	t.Helper()
+	d, e := decider(t, all, rules, states)
+	return virtual.Of(d, d.Decide(e), "west")
+}
+
+// decider returns the Decider for clients in west, and the entry of web.shop.
+func decider(t *testing.T, all clusters, rules locality.Rules, states *discovery.GatewayStates) (*answer.Decider, *discovery.Entry) {
+	t.Helper()
 	table := discovery.NewTable()
 	for name, s := range all {
 		record := &discovery.Cluster{Name: name, UID: name, Locality: discovery.Locality{Region: name}}
@@ -67,7 +74,7 @@ func plan(t *testing.T, all clusters, rules locality.Rules, states *discovery.Ga
 		Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
 		Heard: func(string) (time.Time, bool) { return time.Now(), true },
 	}, slog.New(slog.DiscardHandler))
-	return virtual.Of(d, d.Decide(table.Lookup("web.shop")), "west")
+	return d, table.Lookup("web.shop")
 }
 
 // show returns a line for the Service, and one for each slice.

@@ -94,7 +94,7 @@ func (w *World) replan(key discovery.Key, before vip, standard bool) vip {
 		plan.preferCluster(preferredCluster)
 	}
 	if standard {
-		plan = plan.Standard(exports)
+		plan = plan.Standard(w.Decider, exports)
 	}
 
 	v := before

@@ -10,13 +10,14 @@ import (
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
 // This file makes standard plans. A standard plan follows the Multi-Cluster Services API (KEP-1645): the virtual IP is in the
 // service's own namespace, has a ServiceImport, and its ports have the names that the service gave them.
 
 // Standard returns the standard form of a plan. e has the exports of its service. If they disagree, the oldest export wins.
-func (p *Plan) Standard(e *discovery.Entry) *Plan {
+func (p *Plan) Standard(decider *answer.Decider, e *discovery.Entry) *Plan {
 	oldest := slices.MinFunc(e.Candidates, discovery.ByAge).Service
 	serviceImport := newServiceImport(oldest)
 	for _, c := range e.Candidates {
@@ -31,8 +32,30 @@ func (p *Plan) Standard(e *discovery.Entry) *Plan {
 		serviceImport.Spec.Type = mcsv1beta1.Headless
 		serviceImport.Spec.IPFamilies = endpointFamilies(e)
 		standard.hostnames = memberHostnames(e)
+	} else {
+		standard.families = p.servedFamilies(decider, e)
 	}
 	return &standard
+}
+
+// servedFamilies returns the IP families in which the virtual IP leads somewhere, or nil if nothing limits them. It ignores health
+// and routing, so that a failover does not change the addresses of the ServiceImport.
+func (p *Plan) servedFamilies(decider *answer.Decider, e *discovery.Entry) []corev1.IPFamily {
+	var reachable, clusterIPs []netip.Addr
+	for _, c := range e.Candidates {
+		// The tunnel accepts both families, and connects in either. But local Pods bypass it while they get all traffic.
+		hasLocalPods := c.Cluster == p.localCluster && c.Service.Kind != discovery.KindExternal
+		if p.viaTunnel && !hasLocalPods {
+			continue
+		}
+		reachable = append(reachable, decider.PlainAddresses(c)...)
+		clusterIPs = append(clusterIPs, c.Service.ClusterIPs...)
+	}
+
+	if len(reachable) == 0 { // as on a shared network without Pods: the Services tell which families those will have
+		return familiesOf(clusterIPs)
+	}
+	return familiesOf(reachable)
 }
 
 // IsStandard reports whether the plan is for the service's own namespace.
@@ -136,14 +159,23 @@ func memberHostnames(e *discovery.Entry) map[member]string {
 }
 
 // endpointFamilies returns the IP families in which a service has endpoints, sorted.
-func endpointFamilies(e *discovery.Entry) (families []corev1.IPFamily) {
+func endpointFamilies(e *discovery.Entry) []corev1.IPFamily {
+	var addrs []netip.Addr
 	for _, c := range e.Candidates {
 		for _, endpoint := range c.Service.Endpoints {
-			families = append(families, familyOf(endpoint.Addr))
+			addrs = append(addrs, endpoint.Addr)
 		}
 	}
+	return familiesOf(addrs)
+}
+
+// familiesOf returns the IP families of addresses, sorted.
+func familiesOf(addrs []netip.Addr) (families []corev1.IPFamily) {
+	for _, addr := range addrs {
+		families = append(families, familyOf(addr.Unmap()))
+	}
 	slices.Sort(families)
-	return slices.Compact(families)
+	return slices.Clone(slices.Compact(families)) // the clone does not hold an element for each address
 }
 
 func familyOf(addr netip.Addr) corev1.IPFamily {
@@ -170,6 +202,7 @@ func (p *Plan) Import(ips []string) *mcsv1beta1.ServiceImport {
 		addr, err := netip.ParseAddr(ip)
 		switch {
 		case err != nil: // skip it
+		case len(p.families) > 0 && !slices.Contains(p.families, familyOf(addr)): // MCS readers would return it to clients
 		case !isHeadless:
 			spec.IPs = append(spec.IPs, ip)
 			spec.IPFamilies = append(spec.IPFamilies, familyOf(addr))
@@ -178,6 +211,13 @@ func (p *Plan) Import(ips []string) *mcsv1beta1.ServiceImport {
 			// any Service: the local cluster's primary family, which is that of the first address.
 			spec.IPFamilies = []corev1.IPFamily{familyOf(addr)}
 		}
+	}
+
+	if len(spec.IPs) == 0 && !isHeadless {
+		ready := &serviceImport.Status.Conditions[0]
+		ready.Status = metav1.ConditionFalse
+		ready.Reason = string(mcsv1beta1.ServiceImportReasonIPFamilyNotSupported)
+		ready.Message = "no export is reachable in an IP family of this cluster: export the service through the tunnel"
 	}
 	return serviceImport
 }
