@@ -29,6 +29,8 @@ type EndpointCheck struct {
 	Check    Check  // CheckTCP, CheckTLS or CheckHTTP
 	Secure   bool   // HTTP inside TLS
 	Path     string // the HTTP request path with its query; "" means "/"
+	// Names are host names of the service, separated by spaces. The machine may need one of them in TLS or HTTP.
+	Names string
 }
 
 // ServerCheck is a health check that is part of a record. In a [Service], it is what the exporting cluster sends to its

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -24,6 +25,10 @@ import (
 
 // MaxChecked is how many endpoints of one Service are health-checked. The others keep the readiness of their slices.
 const MaxChecked = 1024
+
+// maxCheckNames limits the names that a check tries, since each costs a failing machine a connection. With one zone, it
+// leaves room for two aliases.
+const maxCheckNames = 4
 
 // checkedEndpoint is an endpoint with its health check.
 type checkedEndpoint struct {
@@ -46,6 +51,10 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 	if err != nil {
 		in.reportCheckProblem(fmt.Errorf("endpoints are not checked: %w", err), r)
 		return
+	}
+
+	if spec.Check != discovery.CheckTCP {
+		spec.Names = in.namesForChecks()
 	}
 
 	checkable := 0
@@ -74,6 +83,12 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 
 	in.awaitFirstChecks(notDown)
 	r.addCut(cut.CheckedEndpoints, MaxChecked, checkable)
+}
+
+// namesForChecks returns the host names that the Service's clients may send, as in [discovery.EndpointCheck].
+func (in *serviceState) namesForChecks() string {
+	names := slices.DeleteFunc(slices.Clone(in.hosts), func(name string) bool { return strings.HasPrefix(name, "*.") })
+	return strings.Join(names[:min(len(names), maxCheckNames)], " ")
 }
 
 // parseEndpointCheck returns the check for the endpoints, with the number of their port, or why they can't be checked.

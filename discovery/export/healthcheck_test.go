@@ -72,9 +72,21 @@ func TestCheckAnnotation(t *testing.T) {
 				Slices: slicesOf(s),
 			})
 			require.Empty(t, got.Problems)
+			if want.Check != discovery.CheckTCP {
+				want.Names = "user.production.global user.production.svc.clusterset.local"
+			}
 			require.Equal(t, []discovery.EndpointCheck{want}, asked)
 		})
 	}
+}
+
+func TestCheckNames(t *testing.T) {
+	_, asked := checked(export.Input{
+		Service: service(annotate(export.AnnotationCheck, "https", export.AnnotationAliases, "a.example.com, b.example.com, c.example.com")),
+		Slices:  slicesOf(vms("http", 8080, "192.0.2.1")),
+		Opts:    export.Options{Zones: []string{"mesh"}},
+	})
+	require.Equal(t, "user.production.mesh user.production.svc.clusterset.local a.example.com b.example.com", asked[0].Names)
 }
 
 func TestCheckInvalidAnnotation(t *testing.T) {

@@ -16,7 +16,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// This file runs one check of one target, without the prober's lock. The dispatcher enters at checkAnyPath.
+// This file runs one check of one target, without the prober's lock. The dispatcher enters at checkAnyPath, or through
+// servicenames.go.
 
 // result is what one check found.
 type result struct {
@@ -31,6 +32,8 @@ type result struct {
 	isRelayed  bool // it failed on a path through a relay
 	localError bool // the failure is local and says nothing about the target
 	noRoute    bool // the local failure is ErrNoRoute
+
+	nextName int // for a target with ServiceNames: see checkAnyName
 
 	// For published hosts.
 	chain              []*x509.Certificate // the server's certificates, if it has proved that it has their key

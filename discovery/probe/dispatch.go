@@ -27,6 +27,7 @@ type job struct {
 	timeout time.Duration
 
 	followsNeighboursPass bool // see interruption.go
+	firstName             int  // see checkAnyName
 }
 
 // dispatch starts the checks that are due, until ctx ends.
@@ -68,6 +69,7 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 		timeout := max(probe.timeout, p.health.Timeout) // a slow tunnel has a longer timeout of its own
 		jobs = append(jobs, job{
 			probe: probe, target: probe.target, began: now, timeout: timeout, followsNeighboursPass: probe.group.hasNeighbourPassed(probe),
+			firstName: probe.firstName,
 		})
 	}
 
@@ -105,7 +107,12 @@ func laterOf(a, b time.Time) time.Time {
 
 // runJob runs one check, and records its result.
 func (p *Prober) runJob(ctx context.Context, j job) {
-	r := p.checkAnyPath(ctx, *j.target, j.timeout)
+	var r result
+	if t := *j.target; t.ServiceNames != "" {
+		r = checkAnyName(ctx, p.dialerFor(t.Check), t, j.firstName, j.timeout)
+	} else {
+		r = p.checkAnyPath(ctx, t, j.timeout)
+	}
 	if ctx.Err() != nil {
 		return
 	}
@@ -133,6 +140,7 @@ func (p *Prober) finishJob(j job, r result) (state *State, shouldLog bool) {
 	}
 
 	outcome := probe.observe(r, j.began, p.health)
+	probe.chooseName(r)
 	if j.target.Tunnel {
 		probe.timeout = probe.nextTunnelTimeout(r, time.Since(j.began), p.health)
 	}

@@ -33,7 +33,7 @@ func NewEndpoints(c Config, allowLoopback bool) (*Endpoints, error) {
 func endpointTarget(service discovery.Key, c discovery.EndpointCheck) Target {
 	return Target{
 		Cluster: string(service), Addr: c.Endpoint.Addr(), Port: c.Endpoint.Port(),
-		Check: c.Check, Secure: c.Secure, Path: c.Path,
+		Check: c.Check, Secure: c.Secure, Path: c.Path, ServiceNames: c.Names,
 	}
 }
 

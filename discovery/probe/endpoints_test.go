@@ -22,9 +22,14 @@ type machines struct {
 
 func startMachines(t *testing.T, n *network) *machines {
 	t.Helper()
+	return startMachinesWith(t, n.dial)
+}
+
+func startMachinesWith(t *testing.T, dial probe.DialFunc) *machines {
+	t.Helper()
 	m := &machines{looked: map[discovery.Key]int{}}
 	var err error
-	m.Endpoints, err = probe.NewEndpoints(probe.Config{Dial: n.dial}, false)
+	m.Endpoints, err = probe.NewEndpoints(probe.Config{Dial: dial}, false)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

@@ -300,6 +300,25 @@ func TestCertificateNeedsItsKey(t *testing.T) {
 	}
 }
 
+func TestMachineThatNeedsItsNameInTLS(t *testing.T) {
+	strict := newAuthority(t).server(t, shop, time.Hour, 0)
+	strict.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if hello.ServerName != shop {
+			return nil, io.EOF
+		}
+		return nil, nil
+	}
+	dial := ingress(t, map[uint16]func(net.Conn){443: inTLS(strict, replies(200))})
+
+	for _, kind := range []discovery.Check{discovery.CheckTLS, discovery.CheckHTTP} {
+		machine := Target{Addr: ingressAddr, Port: 443, Check: kind, Secure: true, ServiceNames: "other.example"}
+		require.NotEmpty(t, checkAnyName(t.Context(), dial, machine, 0, time.Minute).problem, kind)
+
+		machine.ServiceNames += " " + shop
+		require.Empty(t, checkAnyName(t.Context(), dial, machine, 0, time.Minute).problem, kind)
+	}
+}
+
 // Gateways and endpoints have no server name. Their checks follow no redirect, and fail without a client certificate.
 func TestChecksWithoutServerName(t *testing.T) {
 	optional := newAuthority(t).server(t, shop, time.Hour, 0)

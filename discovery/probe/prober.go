@@ -37,7 +37,7 @@
 //	urgency.go, publish.go                     publish that in a [Snapshot]
 //	history.go                                 adds the order of the results, for single writers
 //
-// tunnel.go, visit.go and endpoints.go add what only tunnels, published hosts and local endpoints need.
+// tunnel.go and visit.go add what only tunnels and published hosts need, and endpoints.go and servicenames.go what local endpoints do.
 //
 // Remote clusters control the targets, so their number, the rates of their checks and the cost of each are all limited.
 package probe

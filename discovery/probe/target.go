@@ -31,6 +31,9 @@ type Target struct {
 	// Tunnel makes a TLS check require a certificate with the name of Cluster.
 	Tunnel bool
 
+	// ServiceNames are the host names that a local endpoint may need, separated by spaces: see servicenames.go.
+	ServiceNames string
+
 	// The next fields are for published hosts: see visit.go.
 
 	// ServerName replaces Host in TLS and HTTP, and has the certificate verified for [State.Certified]. It also lets an HTTP check
@@ -50,7 +53,7 @@ type Target struct {
 	maxTLSVersion uint16 // set only during a check, by completeVisit; 0 is the latest version
 }
 
-// compare orders the targets of a cluster. It ignores Second, which makes no difference to a check.
+// compare orders the targets of a cluster. It ignores Second and ServiceNames, so a target keeps its state when they change.
 func (t *Target) compare(o *Target) int {
 	if order := cmp.Or(strings.Compare(t.Host, o.Host), t.Addr.Compare(o.Addr), cmp.Compare(t.Port, o.Port)); order != 0 {
 		return order

@@ -32,6 +32,7 @@ type targetProbe struct {
 	timeout        time.Duration // for a tunnel on a slow path; replaces Health.Timeout if it is longer
 	id             uint64        // the target's ID among watcher replicas; 0 until cachedID sets it
 	postponedUntil time.Time     // set when another watcher's check has passed
+	firstName      int           // the name with which the next check starts: see checkAnyName
 
 	streak         int  // consecutive passes if isPassing, or else consecutive failures
 	silences       int  // consecutive checks without any reply
