@@ -31,6 +31,8 @@ type EndpointCheck struct {
 	Path     string // the HTTP request path with its query; "" means "/"
 	// Names are host names of the service, separated by spaces. The machine may need one of them in TLS or HTTP.
 	Names string
+	// IsDefault reports that the user has not asked for the check. Its failures count only after it has passed once.
+	IsDefault bool
 }
 
 // ServerCheck is a health check that is part of a record. In a [Service], it is what the exporting cluster sends to its

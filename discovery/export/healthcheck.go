@@ -42,8 +42,15 @@ func (e *endpoint) markDown() { e.Ready, e.down = false, true }
 // applyHealthChecks marks endpoints as not ready if they fail their health check, or await their first one. An invalid
 // annotation never removes an endpoint: the endpoint is not checked, and keeps the readiness of its slice.
 func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
+	if len(in.Service.Spec.Selector) > 0 { // the Pods' readiness probes apply
+		return
+	}
+	if _, isAnnotated := in.Service.Annotations[AnnotationCheck]; !isAnnotated && in.Opts.CheckByDefault {
+		in.applyDefaultChecks(endpoints)
+		return
+	}
 	text, isSet := checkAnnotation(in.Service.Annotations)
-	if !isSet || len(in.Service.Spec.Selector) > 0 { // with a selector, the Pods' readiness probes apply
+	if !isSet {
 		return
 	}
 
@@ -83,6 +90,23 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 
 	in.awaitFirstChecks(notDown)
 	r.addCut(cut.CheckedEndpoints, MaxChecked, checkable)
+}
+
+// applyDefaultChecks applies Options.CheckByDefault. The user has not asked for these checks, so no endpoint waits for its
+// first one, and it is no problem if some cannot run.
+func (in *serviceState) applyDefaultChecks(endpoints []endpoint) {
+	spec, err := in.parseEndpointCheck("tcp", endpoints)
+	if err != nil || in.Down == nil {
+		return
+	}
+
+	for i := range min(len(endpoints), MaxChecked) {
+		e := &endpoints[i]
+		check := discovery.EndpointCheck{Endpoint: netip.AddrPortFrom(e.Addr, spec.port), Check: spec.Check, IsDefault: true}
+		if in.Opts.mayConnect(e.Addr) && in.Down(check) {
+			e.markDown()
+		}
+	}
 }
 
 // namesForChecks returns the host names that the Service's clients may send, as in [discovery.EndpointCheck].

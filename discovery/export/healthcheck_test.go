@@ -80,6 +80,35 @@ func TestCheckAnnotation(t *testing.T) {
 	}
 }
 
+func TestCheckByDefault(t *testing.T) {
+	endpoint := netip.MustParseAddrPort("192.0.2.1:8080")
+	byDefault := []discovery.EndpointCheck{{Endpoint: endpoint, Check: discovery.CheckTCP, IsDefault: true}}
+	explicit := []discovery.EndpointCheck{{Endpoint: endpoint, Check: discovery.CheckTCP}}
+	for name, tt := range map[string]struct {
+		edit    func(*corev1.Service)
+		address string
+		want    []discovery.EndpointCheck
+	}{
+		"TCP port": {annotate(), "192.0.2.1", byDefault},
+		"none":     {annotate(export.AnnotationCheck, "none"), "192.0.2.1", nil},
+		"explicit": {annotate(export.AnnotationCheck, "tcp"), "192.0.2.1", explicit},
+		"only UDP": {func(svc *corev1.Service) { svc.Spec.Ports[0].Protocol = corev1.ProtocolUDP }, "192.0.2.1", nil},
+
+		"link-local address": {annotate(), "169.254.0.7", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := export.Input{Service: service(tt.edit), Slices: slicesOf(vms("http", 8080, tt.address))}
+			before, _ := checked(in)
+			in.Opts.CheckByDefault = true
+			got, asked := checked(in, tt.address)
+
+			require.Equal(t, tt.want, asked)
+			require.Equal(t, before.Problems, got.Problems)
+			require.EqualValues(t, 1-len(tt.want), got.Service.Ready())
+		})
+	}
+}
+
 func TestCheckNames(t *testing.T) {
 	_, asked := checked(export.Input{
 		Service: service(annotate(export.AnnotationCheck, "https", export.AnnotationAliases, "a.example.com, b.example.com, c.example.com")),

@@ -121,6 +121,9 @@ type Options struct {
 	// [DefaultZone].
 	Zones []string
 
+	// CheckByDefault gives the endpoints of a Service without AnnotationCheck a TCP check, if it has a TCP port and no selector.
+	CheckByDefault bool
+
 	// How remote clients reach a Service.
 
 	// Expose says how remote clusters reach Services that have no gateway.

@@ -30,7 +30,7 @@ func (l *changeLog) write(ctx context.Context, cfg *Config, t *Target, state *St
 	switch {
 	case cfg.Purpose == purposeGateway && !l.isFirst(t.Cluster, state.Status):
 		level = slog.LevelDebug
-	case state.Status == Down:
+	case state.Status == Down && !t.Unproven:
 		level = slog.LevelWarn
 	}
 

@@ -18,7 +18,7 @@ func (p *Prober) Decided() bool {
 // isDecided reports whether all gateways of the group are known to be up or down. If they take turns, checking all may
 // take many periods, so those of the first period are enough: with 500 gateways and a quota of 100 checks, the first 100.
 func (g *group) isDecided() bool {
-	isUndecided := func(p *targetProbe) bool { return p.isGateway() && p.state.Status == Unknown }
+	isUndecided := func(p *targetProbe) bool { return p.isGateway() && p.state.Status == Unknown && !p.target.Unproven }
 	if !g.takesTurns() {
 		return !slices.ContainsFunc(g.probes, isUndecided)
 	}

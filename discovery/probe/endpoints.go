@@ -13,7 +13,11 @@ import (
 
 // Endpoints health-checks local endpoints that no kubelet probes: machines outside Kubernetes. Every watcher replica
 // checks them, so that a new leader already knows their state. All methods are safe for concurrent use.
-type Endpoints struct{ *Prober }
+type Endpoints struct {
+	*Prober
+	proven        Proven // guarded by the prober's lock
+	provenChanged discovery.Signal
+}
 
 // NewEndpoints makes a checker that has nothing to check. allowLoopback is for demonstrations and tests.
 func NewEndpoints(c Config, allowLoopback bool) (*Endpoints, error) {
@@ -26,7 +30,7 @@ func NewEndpoints(c Config, allowLoopback bool) (*Endpoints, error) {
 	}
 
 	prober, err := New(c)
-	return &Endpoints{prober}, err
+	return &Endpoints{Prober: prober, proven: Proven{}}, err
 }
 
 // endpointTarget returns the target for an endpoint, with the service in the Cluster field.
@@ -48,13 +52,16 @@ func (e *Endpoints) CheckServing(service discovery.Key, checks []discovery.Endpo
 }
 
 func (e *Endpoints) replaceChecks(service discovery.Key, checks []discovery.EndpointCheck, hasClients bool) {
-	var targets []Target
-	for _, c := range checks {
-		targets = append(targets, endpointTarget(service, c))
-	}
-
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
+	e.updateProvenLocked(service, checks)
+	var targets []Target
+	for _, c := range checks {
+		target := endpointTarget(service, c)
+		target.Unproven = e.isUnprovenLocked(service, c)
+		targets = append(targets, target)
+	}
 
 	isSame := func(t Target, wanted wantedTarget) bool { return t == *wanted.Target }
 	hadChecks := e.groups[string(service)] != nil
@@ -76,7 +83,7 @@ func (e *Endpoints) replaceChecks(service discovery.Key, checks []discovery.Endp
 }
 
 // updateAdmitted admits the machines that have passed, and forgets those that were removed. It goes by address, or all
-// machines would have to wait at once when their check is edited.
+// machines would have to wait at once when their check is edited. An unproven machine already has clients.
 func (g *group) updateAdmitted() {
 	hasPassed := map[netip.Addr]bool{}
 	for _, probe := range g.probes {
@@ -85,16 +92,22 @@ func (g *group) updateAdmitted() {
 
 	admitted := map[netip.Addr]bool{}
 	for _, t := range g.wanted.targets {
-		if g.admitted[t.Addr] || hasPassed[t.Addr] {
+		if g.admitted[t.Addr] || hasPassed[t.Addr] || t.Unproven {
 			admitted[t.Addr] = true
 		}
 	}
 	g.admitted = admitted
 }
 
-// Down reports whether an endpoint was found down. It is false while nothing is known.
+// Down reports whether an endpoint was found down. It is false while nothing is known, and for an unproven endpoint.
 func (e *Endpoints) Down(service discovery.Key, check discovery.EndpointCheck) bool {
-	return e.Snapshot().State(endpointTarget(service, check)).Status == Down
+	if e.Snapshot().State(endpointTarget(service, check)).Status != Down {
+		return false
+	}
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return !e.isUnprovenLocked(service, check)
 }
 
 // FirstCheck reports whether an endpoint is up, or else is a new machine that should wait until it has passed a check.
@@ -142,8 +155,9 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 
 // Settle waits until all endpoints have a status, but no longer than it takes to detect a dead one, so that a starting
 // watcher does not revive endpoints that another replica found dead. It counts sleeps instead of wall time, because a
-// suspended process has checked nothing.
+// suspended process has checked nothing. It does not wait for unproven endpoints, which are ready in any case.
 func (e *Endpoints) Settle(ctx context.Context) {
+	e.forgetRemovedServices()
 	defer e.admitAll()
 	for range e.Health().FirstVerdict() / publishInterval {
 		if e.Decided() || !backoff.Sleep(ctx, publishInterval) {

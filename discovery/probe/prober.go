@@ -37,7 +37,8 @@
 //	urgency.go, publish.go                     publish that in a [Snapshot]
 //	history.go                                 adds the order of the results, for single writers
 //
-// tunnel.go and visit.go add what only tunnels and published hosts need, and endpoints.go and servicenames.go what local endpoints do.
+// tunnel.go and visit.go add what only tunnels and published hosts need. endpoints.go, servicenames.go and proven.go are for
+// local endpoints.
 //
 // Remote clusters control the targets, so their number, the rates of their checks and the cost of each are all limited.
 package probe

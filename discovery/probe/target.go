@@ -33,6 +33,8 @@ type Target struct {
 
 	// ServiceNames are the host names that a local endpoint may need, separated by spaces: see servicenames.go.
 	ServiceNames string
+	// Unproven marks a local endpoint whose failures do not count yet: see proven.go.
+	Unproven bool
 
 	// The next fields are for published hosts: see visit.go.
 
@@ -53,7 +55,7 @@ type Target struct {
 	maxTLSVersion uint16 // set only during a check, by completeVisit; 0 is the latest version
 }
 
-// compare orders the targets of a cluster. It ignores Second and ServiceNames, so a target keeps its state when they change.
+// compare orders the targets of a cluster. It ignores Second, ServiceNames and Unproven, so a target keeps its state when they change.
 func (t *Target) compare(o *Target) int {
 	if order := cmp.Or(strings.Compare(t.Host, o.Host), t.Addr.Compare(o.Addr), cmp.Compare(t.Port, o.Port)); order != 0 {
 		return order
@@ -132,3 +134,6 @@ type Result struct {
 	Target Target
 	State
 }
+
+// IsUnproven reports whether the result is that of a machine that has never passed its default check.
+func (r Result) IsUnproven() bool { return r.Target.Unproven && r.Status != Up }

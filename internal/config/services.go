@@ -90,7 +90,7 @@ type Service struct {
 	Port      int           `yaml:"port"` // TCP
 	Ports     []ServicePort `yaml:"ports"`
 	Addresses []netip.Addr  `yaml:"addresses"`
-	Check     string        `yaml:"check"`   // as in export.AnnotationCheck; empty: none
+	Check     string        `yaml:"check"`   // as in export.AnnotationCheck; empty: see export.Options.CheckByDefault
 	Clients   []string      `yaml:"clients"` // as in export.AnnotationClients
 }
 

@@ -64,6 +64,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkEntries,
 	(*findings).checkEndpoints,
 	(*findings).checkLocalServers,
+	(*findings).checkUnprovenMachines,
 	(*findings).checkCuts,
 	(*findings).checkExports,
 	(*findings).checkRules,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -239,7 +240,7 @@ func (s *State) lacksEndpoints(service discovery.Key) bool {
 // checkLocalServers notes the local exports whose servers fail, whether or not a remote cluster has taken over. Kubernetes reports
 // single Pods itself, but only the watcher knows the results of its own checks.
 func (f *findings) checkLocalServers() {
-	isDown := func(r probe.Result) bool { return r.Status == probe.Down }
+	isDown := func(r probe.Result) bool { return r.Status == probe.Down && !r.IsUnproven() }
 	var names []string
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		s := e.Candidate(f.Cluster)
@@ -261,6 +262,34 @@ func (f *findings) checkLocalServers() {
 		slices.Sort(names)
 		f.note(finding.ServersDown, f.Cluster, "repair them, unless they are starting or were stopped on purpose",
 			"local servers fail their checks: %s", finding.JoinFirst(names))
+	}
+}
+
+// checkUnprovenMachines notes the machines of `services` that count as ready only because they have never passed the default check.
+func (f *findings) checkUnprovenMachines() {
+	if f.state.Servers == nil {
+		return
+	}
+
+	var machines []string
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
+		if s := e.Candidate(f.Cluster); s == nil || s.Kind != discovery.KindExternal {
+			return true
+		}
+
+		_, checks := f.state.Servers(e.Key)
+		for _, r := range checks {
+			if r.IsUnproven() {
+				machines = append(machines, fmt.Sprintf("%s at %s", pathOf(e.Key), netip.AddrPortFrom(r.Target.Addr, r.Target.Port)))
+			}
+		}
+		return true
+	})
+
+	if len(machines) > 0 {
+		slices.Sort(machines)
+		f.note(finding.ServersDown, f.Cluster, "start them, let the watcher connect to them, or set `check: none` in `services`",
+			"machines count as ready, although they have never passed the default TCP check: %s", finding.JoinFirst(machines))
 	}
 }
 

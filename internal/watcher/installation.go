@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -47,7 +48,10 @@ func (w *Watcher) describeServers(service discovery.Key) (s capability.Servers, 
 
 	// The prober of local endpoints groups them by service, so its "cluster" is the service's key.
 	checks = w.endpoints.Snapshot().Cluster(string(service))
-	if len(checks) > 0 {
+
+	// The death of a machine that has never passed its default check would go unnoticed.
+	hasUnproven := slices.ContainsFunc(checks, probe.Result.IsUnproven)
+	if len(checks) > 0 && !hasUnproven {
 		s.Check = checks[0].Target.Check
 	}
 	return s, checks

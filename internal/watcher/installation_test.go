@@ -200,11 +200,16 @@ func TestForecastsWithoutKubernetes(t *testing.T) {
 		fails string // the faults that it does not survive, apart from the loss of the ingress
 	}
 	runAll(t, map[string]row{
-		"list":                          {setup{isList: true}, "podsGone errors hang node mostUnready"},
-		"list with a TCP check":         {setup{isList: true, check: "tcp"}, "errors hang"},
-		"list with an HTTP check":       {setup{isList: true, check: "http"}, ""},
-		"list with an unused tunnel":    {setup{isList: true, check: "tcp", hasTunnel: true}, "errors hang"},
-		"list through the tunnel":       {setup{isList: true, hasTunnel: true, usesTunnel: true}, "podsGone errors hang node mostUnready"},
+		"list":                       {setup{isList: true}, "errors hang"},
+		"list without a check":       {setup{isList: true, check: "none"}, "podsGone errors hang node mostUnready"},
+		"list with a TCP check":      {setup{isList: true, check: "tcp"}, "errors hang"},
+		"list with an HTTP check":    {setup{isList: true, check: "http"}, ""},
+		"list with an unused tunnel": {setup{isList: true, check: "tcp", hasTunnel: true}, "errors hang"},
+		"list through the tunnel":    {setup{isList: true, hasTunnel: true, usesTunnel: true}, "errors hang"},
+		"unchecked list, with a tunnel": {
+			setup{isList: true, check: "none", hasTunnel: true, usesTunnel: true}, "podsGone errors hang node mostUnready",
+		},
+
 		"manifests":                     {setup{}, "podsGone errors hang node mostUnready"},
 		"manifests with a selector":     {setup{hasSelector: true, balancesRequests: true}, "podsGone errors hang node mostUnready"},
 		"a check that a selector hides": {setup{hasSelector: true, check: "http"}, "podsGone errors hang node mostUnready"},

@@ -24,6 +24,7 @@ func newStaticServices(live *atomic.Pointer[config.Config], c kube.Config) (*sta
 	s := &staticServices{live: live}
 	c.Feed = s.feed
 	c.Options.Folder = true // like manifests, these services are written by the administrator
+	c.Options.CheckByDefault = true
 
 	var err error
 	s.Source, err = kube.New(c)

@@ -39,6 +39,7 @@ func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 func (w *Watcher) newFileReader(c kube.Config) (reader, error) {
 	manifests := w.config.Source.Manifests
 	if manifests == nil {
+		w.restoreProven()
 		return newStaticServices(&w.live, c)
 	}
 

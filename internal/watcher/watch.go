@@ -230,6 +230,7 @@ func (w *Watcher) parts() []lifecycle.Part {
 		{Name: "heartbeat", Run: w.publisher.Run},
 		{Name: "drain watch", Run: w.drain.watch.Run},
 		{Name: "drain", Run: w.followDrain},
+		{Name: "checked machines", Run: w.saveProven},
 		{Name: "source", Run: w.runSource},
 		{Name: "publisher", Run: w.runElection},
 
