@@ -110,8 +110,9 @@ func TestCheckByDefault(t *testing.T) {
 }
 
 func TestCheckNames(t *testing.T) {
+	const aliases = "a.example.com, b.example.com, c.example.com"
 	_, asked := checked(export.Input{
-		Service: service(annotate(export.AnnotationCheck, "https", export.AnnotationAliases, "a.example.com, b.example.com, c.example.com")),
+		Service: service(annotate(export.AnnotationCheck, "https", export.AnnotationAliases, aliases)),
 		Slices:  slicesOf(vms("http", 8080, "192.0.2.1")),
 		Opts:    export.Options{Zones: []string{"mesh"}},
 	})
