@@ -38,6 +38,7 @@ type scene struct {
 	broken     atomic.Bool // the server replies 503
 	// Set by the fault's setup, if the default does not fit.
 	tunnelMetrics, eastMore, webMore string
+	hasNoKubeProxy                   bool // west runs on Kubernetes, so its virtual IPs lead nowhere
 }
 
 func (s *scene) serve() {
@@ -132,6 +133,7 @@ var outages = map[string]struct {
 		return hub.Kill, hub.Start
 	}},
 	"servers refuse": {"east: all servers refuse connections, so", "", func(s *scene) (_, _ func()) {
+		s.webMore = ", check: none" // so that only the tunnel notices
 		s.startDirect()
 		return func() {
 			_ = s.server.Close()
@@ -169,6 +171,7 @@ var outages = map[string]struct {
 	}},
 	"API server down": {`the API server is unreachable: .*\n  so`, "", func(s *scene) (_, _ func()) {
 		s.webMore = ", clients: [west/shop/api]"
+		s.hasNoKubeProxy = true
 		s.start("")
 		kube := s.startOnKubernetes()
 		return kube.StopAPI, kube.StartAPI
@@ -184,7 +187,7 @@ func TestOutages(t *testing.T) {
 			inject, repair := outage.setup(s)
 			p := s.west.monitor(s.tunnelMetrics)
 			requireClean := func() {
-				if s.webMore == "" { // without kube-proxy, virtual IPs lead nowhere
+				if !s.hasNoKubeProxy {
 					wait.Within(t, outagePatience, func(try wait.Try) { require.Equal(try, http.StatusOK, s.request()) })
 				}
 				s.west.reports(0, `\d clusters, all reachable`)
@@ -198,7 +201,7 @@ func TestOutages(t *testing.T) {
 			if outage.alert != "" {
 				p.await(`ALERTS{alertstate="firing",alertname="`+outage.alert+`"}`, true)
 			}
-			if services := p.checkDashboard(); s.webMore == "" {
+			if services := p.checkDashboard(); !s.hasNoKubeProxy {
 				require.Contains(t, services, "web.demo")
 			}
 
