@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
 // This file copies a server's response to the client: its header, its body and its trailer, and any 1xx responses
@@ -145,7 +143,7 @@ func (a *attempt) abort(cause error) {
 	}
 
 	if x.in.ProtoMajor == 1 { // a regular close could pass for the end of the body
-		socket.Reset(x.client.Conn)
+		x.client.resetAfterFlush()
 	}
 	panic(http.ErrAbortHandler)
 }

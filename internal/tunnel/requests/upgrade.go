@@ -1,11 +1,15 @@
 package requests
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"sync"
+	"sync/atomic"
+	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
@@ -44,30 +48,54 @@ func (a *attempt) switchProtocols() {
 	a.copyBothWays(buffered.Reader, server)
 }
 
-// copyBothWays copies until both directions have ended. It passes on a half-close, and resets both connections after an error.
+// copyBothWays copies until both directions have ended. It passes on a half-close, and a reset after the bytes that precede it.
 func (a *attempt) copyBothWays(fromClient io.Reader, server io.ReadWriter) {
 	x := a.exchange
-	reset := func() {
-		socket.Reset(x.client.Conn)
-		_ = a.conn.Close()
+	var hasFailed atomic.Bool
+	closeServer := func() { _ = a.conn.Close() }
+
+	forward := func(to io.Writer, from io.Reader, closeWrite func() error, reset func()) {
+		source := &failingReader{Reader: from}
+		_, err := io.Copy(to, source)
+		switch {
+		case source.hasFailed, err == nil && hasFailed.Load(): // after a failed write, a read takes the reset for a regular end
+			hasFailed.Store(true)
+			reset()
+		case err != nil || closeWrite() != nil:
+			// The other direction still has to deliver what the receiver has sent. A stalled peer must not delay that forever.
+			hasFailed.Store(true)
+			time.AfterFunc(link.FlushTime, func() {
+				socket.Reset(x.client.Conn)
+				closeServer()
+			})
+		}
 	}
 
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		if err := copyAndClose(server, fromClient, a.conn.CloseWrite); err != nil {
-			reset()
-		}
-	})
-	if err := copyAndClose(x.client, server, x.client.CloseWrite); err != nil {
-		reset()
-	}
+	wg.Go(func() { forward(server, fromClient, a.conn.CloseWrite, closeServer) })
+	forward(x.client, server, x.client.CloseWrite, x.client.resetAfterFlush)
 	wg.Wait()
+
+	if hasFailed.Load() {
+		closeServer()
+		x.client.resetAfterFlush()
+	}
 }
 
-// copyAndClose copies one direction, and calls closeWrite at its regular end.
-func copyAndClose(to io.Writer, from io.Reader, closeWrite func() error) error {
-	if _, err := io.Copy(to, from); err != nil {
-		return err
-	}
-	return closeWrite()
+// failingReader tells the errors of a source from those of its destination, which io.Copy does not.
+type failingReader struct {
+	io.Reader
+	hasFailed bool
+}
+
+func (r *failingReader) Read(b []byte) (int, error) {
+	n, err := r.Reader.Read(b)
+	r.hasFailed = err != nil && !errors.Is(err, io.EOF)
+	return n, err
+}
+
+// resetAfterFlush resets the connection once the client has what was written to it.
+func (c *client) resetAfterFlush() {
+	socket.Flush(c.Conn, link.FlushTime)
+	socket.Reset(c.Conn)
 }
