@@ -189,7 +189,9 @@ func ImportStatus(current, desired *mcsv1beta1.ServiceImport) map[string]any {
 	status := desired.Status.DeepCopy()
 	status.Conditions = slices.Clone(current.Status.Conditions)
 	for _, c := range desired.Status.Conditions {
-		c.LastTransitionTime = current.CreationTimestamp // a ServiceImport is ready from its creation
+		if meta.FindStatusCondition(status.Conditions, c.Type) == nil { // a later change gets its own time
+			c.LastTransitionTime = current.CreationTimestamp
+		}
 		meta.SetStatusCondition(&status.Conditions, c)
 	}
 
