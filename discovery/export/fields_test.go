@@ -142,7 +142,8 @@ var fields = []struct {
 	{"RouteParentStatus", irrelevant, "controllerName", "the parent has only one controller"},
 	{"HTTPRouteFilter", applied, "requestRedirect", ""},
 	{"HTTPRouteFilter", irrelevant, "urlRewrite cors externalAuth", atGateway},
-	{"HTTPRouteFilter GRPCRouteFilter", irrelevant, "type requestHeaderModifier responseHeaderModifier requestMirror extensionRef", atGateway},
+	{"HTTPRouteFilter GRPCRouteFilter", irrelevant, "type requestHeaderModifier responseHeaderModifier", atGateway},
+	{"HTTPRouteFilter GRPCRouteFilter", irrelevant, "requestMirror extensionRef", atGateway},
 	{"HTTPRequestRedirectFilter", applied, "hostname", ""},
 	{"HTTPRequestRedirectFilter", irrelevant, "scheme path port statusCode", atGateway},
 	{"HTTPHeaderFilter", irrelevant, "set add remove", atGateway},
@@ -164,7 +165,8 @@ var fields = []struct {
 
 	// Istio's machines
 	{"ServiceEntry", applied, "hosts ports location resolution endpoints workloadSelector", ""},
-	{"ServiceEntry", reported, "addresses subjectAltNames exportTo", "entry: {addresses: [240.0.0.1], subjectAltNames: [a], exportTo: [.]}"},
+	{"ServiceEntry", reported, "addresses subjectAltNames exportTo",
+		"entry: {addresses: [240.0.0.1], subjectAltNames: [a], exportTo: [.]}"},
 	{"ServiceEntry.ports", applied, "name number protocol targetPort", ""},
 	{"ServiceEntry.workloadSelector", applied, "labels", ""},
 	{"ServiceEntry.endpoints WorkloadEntry", applied, "address labels ports", ""},
@@ -175,13 +177,15 @@ var fields = []struct {
 	{"WorkloadGroup", applied, "metadata template probe", ""},
 	{"WorkloadGroup.metadata WorkloadGroup.template", applied, "labels", ""},
 	{"WorkloadGroup.metadata", irrelevant, "annotations", "Istio copies them to the WorkloadEntries"},
-	{"WorkloadGroup.template", irrelevant, "address ports locality weight network serviceAccount", "Istio copies them to the WorkloadEntries"},
+	{"WorkloadGroup.template", irrelevant, "address ports locality weight network serviceAccount",
+		"Istio copies them to the WorkloadEntries"},
 	{"WorkloadGroup.probe", applied, "httpGet tcpSocket grpc", ""},
 	{"WorkloadGroup.probe", reported, "exec", "group: {spec: {probe: {exec: {command: [check]}}}}"},
 	{"WorkloadGroup.probe", reported, "initialDelaySeconds periodSeconds timeoutSeconds successThreshold failureThreshold",
 		"group: {spec: {probe: {initialDelaySeconds: 1, periodSeconds: 1, timeoutSeconds: 1, successThreshold: 1, failureThreshold: 1}}}"},
 	{"WorkloadGroup.probe.httpGet", applied, "scheme port path", ""},
-	{"WorkloadGroup.probe.httpGet", reported, "host httpHeaders", "group: {spec: {probe: {httpGet: {port: 80, host: a, httpHeaders: [{}]}}}}"},
+	{"WorkloadGroup.probe.httpGet", reported, "host httpHeaders",
+		"group: {spec: {probe: {httpGet: {port: 80, host: a, httpHeaders: [{}]}}}}"},
 	{"WorkloadGroup.probe.tcpSocket WorkloadGroup.probe.grpc", applied, "port", ""},
 	{"WorkloadGroup.probe.tcpSocket", reported, "host", "group: {spec: {probe: {tcpSocket: {port: 80, host: a}}}}"},
 	{"WorkloadGroup.probe.grpc", reported, "service", "group: {spec: {probe: {grpc: {port: 80, service: a}}}}"},
@@ -225,11 +229,12 @@ func jsonName(f reflect.StructField) string {
 
 // walkFields visits the fields of a library's type. ours is the type that Isthmus decodes it into, or nil if there is none.
 func walkFields(theirs, ours reflect.Type, visit func(field string, isDropped bool)) {
-	if theirs = structOf(theirs); theirs == nil {
+	theirs = structOf(theirs)
+	ours = structOf(ours)
+	if theirs == nil {
 		return
 	}
 
-	ours = structOf(ours)
 	for f := range theirs.Fields() {
 		name := jsonName(f)
 		if name == "" { // inlined

@@ -57,7 +57,8 @@ func TestSlimEntries(t *testing.T) {
 	w := slimmed[*export.WorkloadEntry](t, convertTransform[export.WorkloadEntry](nil), object(t, fullWorkload))
 	require.Equal(t, map[string]string{export.AnnotationHealthChecks: "true"}, w.Annotations)
 	require.Equal(t, map[string]string{"app": "billing"}, w.Labels)
-	require.Equal(t, export.Workload{Address: "192.0.2.20", Weight: 3, Labels: map[string]string{"v": "1"}}, w.Spec)
+	want := export.Workload{Address: "192.0.2.20", Weight: 3, Labels: map[string]string{"v": "1"}, Network: "n", ServiceAccount: "s"}
+	require.Equal(t, want, w.Spec)
 	require.Equal(t, []export.Condition{{Type: "Other", Status: "True"}, {Type: "Healthy", Status: "True"}}, w.Status.Conditions)
 
 	other := object(t, fullEntry)
