@@ -104,7 +104,7 @@ func fromExpose(in *serviceState, userAwaitsAddress bool) gatewayResult {
 
 	// Case 4. From here on only the second Service is awaited. The route stays in found.create, so that a later build
 	// can tell from its status that it works.
-	found.awaitsAddress, found.awaitsCreation, found.isRejected = false, false, false
+	found.awaitsAddress, found.awaitsCreation, found.awaitsRoute = false, false, false
 	found.mergeNext(fromCreatedService(in))
 	return found
 }

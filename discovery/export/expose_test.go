@@ -471,3 +471,17 @@ func TestCreatedIsNotExported(t *testing.T) {
 	in.Second.Annotations = nil
 	require.Empty(t, export.Build(in).Service.Gateways, "the user's Service with that name is not used")
 }
+
+func TestRejectedCreatedRouteIsNotHeld(t *testing.T) {
+	expose := byGateway
+	expose.Type = corev1.ServiceTypeLoadBalancer
+	in := exposed(t, expose, service(func(s *corev1.Service) { s.Spec.Selector = map[string]string{"app": "user"} }))
+	create(t, &in, export.Build(in).Create)
+	published := export.Build(in).Service
+	require.Equal(t, discovery.GatewayAPI, published.Gateways[0].Kind)
+
+	in.Published = func(discovery.Key) *discovery.Service { return published }
+	in.Hold = func(*discovery.Service) { t.Error("the rejecting Gateway is held") }
+	in.Routes[0].Status.Parents[0].Conditions[0] = export.Condition{Type: "Accepted", Status: "False", Reason: "NotAllowedByListeners"}
+	require.True(t, export.Build(in).Awaits, "the load balancer is to come")
+}
