@@ -2,7 +2,6 @@ package requests_test
 
 import (
 	"bytes"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -22,6 +21,7 @@ func TestResetFollowsTheBytes(t *testing.T) {
 	headers := map[string]string{
 		"/upgraded": "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
 		"/response": "HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n",
+		"/header":   "HTTP/1.1 413 Too Large\r\nContent-Length: 10\r\n\r\n",
 	}
 	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
 		if headers[r.URL.Path] == "" {
@@ -31,10 +31,18 @@ func TestResetFollowsTheBytes(t *testing.T) {
 		if !assert.NoError(t, err) {
 			return
 		}
-		_, _ = fmt.Fprintf(c, "%s%s", headers[r.URL.Path], payload)
+		_, _ = io.WriteString(c, headers[r.URL.Path])
+		if r.URL.Path != "/header" {
+			_, _ = c.Write(payload)
+		}
 		socket.Flush(c, time.Minute)
 		socket.Reset(c)
 	})
+
+	_, r := sendRaw(t, s.virtual, "GET /header HTTP/1.1\nHost: web\n\n")
+	res, err := http.ReadResponse(r, nil) //nolint:bodyclose // the connection is reset
+	require.NoError(t, err)
+	require.Equal(t, http.StatusRequestEntityTooLarge, res.StatusCode, "a header without any of its body arrives too")
 
 	for path, fields := range map[string]string{"/upgraded": "Connection: Upgrade\nUpgrade: websocket\n", "/response": ""} {
 		for _, address := range []string{s.serverOf("east"), s.virtual} {

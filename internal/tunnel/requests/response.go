@@ -10,6 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 // This file copies a server's response to the client: its header, its body and its trailer, and any 1xx responses
@@ -143,6 +146,9 @@ func (a *attempt) abort(cause error) {
 	}
 
 	if x.in.ProtoMajor == 1 { // a regular close could pass for the end of the body
+		control := http.NewResponseController(x.w)
+		_ = control.SetWriteDeadline(time.Now().Add(link.FlushTime))
+		_ = control.Flush() // the client may have gone
 		x.client.resetAfterFlush()
 	}
 	panic(http.ErrAbortHandler)

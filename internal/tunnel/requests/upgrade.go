@@ -51,47 +51,72 @@ func (a *attempt) switchProtocols() {
 // copyBothWays copies until both directions have ended. It passes on a half-close, and a reset after the bytes that precede it.
 func (a *attempt) copyBothWays(fromClient io.Reader, server io.ReadWriter) {
 	x := a.exchange
-	var hasFailed atomic.Bool
-	closeServer := func() { _ = a.conn.Close() }
-
-	forward := func(to io.Writer, from io.Reader, closeWrite func() error, reset func()) {
-		source := &failingReader{Reader: from}
-		_, err := io.Copy(to, source)
-		switch {
-		case source.hasFailed, err == nil && hasFailed.Load(): // after a failed write, a read takes the reset for a regular end
-			hasFailed.Store(true)
-			reset()
-		case err != nil || closeWrite() != nil:
-			// The other direction still has to deliver what the receiver has sent. A stalled peer must not delay that forever.
-			hasFailed.Store(true)
-			time.AfterFunc(link.FlushTime, func() {
-				socket.Reset(x.client.Conn)
-				closeServer()
-			})
-		}
+	toServer := &direction{from: fromClient, to: server, closeWrite: a.conn.CloseWrite, reset: func() { _ = a.conn.Close() }}
+	toClient := &direction{from: server, to: x.client, closeWrite: x.client.CloseWrite, reset: x.client.resetAfterFlush}
+	toServer.ended, toClient.ended = make(chan struct{}), make(chan struct{})
+	abort := func() {
+		socket.Reset(x.client.Conn)
+		toServer.reset()
 	}
 
 	var wg sync.WaitGroup
-	wg.Go(func() { forward(server, fromClient, a.conn.CloseWrite, closeServer) })
-	forward(x.client, server, x.client.CloseWrite, x.client.resetAfterFlush)
+	wg.Go(func() { toServer.run(toClient, abort) })
+	toClient.run(toServer, abort)
 	wg.Wait()
 
-	if hasFailed.Load() {
-		closeServer()
-		x.client.resetAfterFlush()
+	if toServer.hasFailed.Load() || toClient.hasFailed.Load() {
+		toServer.reset()
+		toClient.reset()
 	}
 }
 
-// failingReader tells the errors of a source from those of its destination, which io.Copy does not.
-type failingReader struct {
-	io.Reader
-	hasFailed bool
+// direction copies one way of an upgraded connection.
+type direction struct {
+	from       io.Reader
+	to         io.Writer
+	closeWrite func() error // ends to regularly
+	reset      func()       // resets to, after what was written
+
+	ended     chan struct{} // is closed when it copies no more
+	reads     atomic.Int64  // shows its progress
+	hasFailed atomic.Bool
 }
 
-func (r *failingReader) Read(b []byte) (int, error) {
-	n, err := r.Reader.Read(b)
-	r.hasFailed = err != nil && !errors.Is(err, io.EOF)
+// Read tells the errors of the source from those of the destination, which io.Copy does not.
+func (d *direction) Read(b []byte) (int, error) {
+	n, err := d.from.Read(b)
+	d.reads.Add(1)
+	if err != nil && !errors.Is(err, io.EOF) {
+		d.hasFailed.Store(true)
+	}
 	return n, err
+}
+
+func (d *direction) run(opposite *direction, abort func()) {
+	_, err := io.Copy(d.to, d)
+	close(d.ended)
+
+	// If a write has failed, the kernel has reported the reset to it, and a read sees a regular end.
+	isSourceReset := d.hasFailed.Load() || err == nil && opposite.hasFailed.Load()
+	if isSourceReset {
+		d.reset()
+		return
+	}
+	if err == nil && d.closeWrite() == nil {
+		return
+	}
+
+	// The destination was reset. The opposite direction delivers what it has sent before, as long as that makes progress.
+	d.hasFailed.Store(true)
+	for before := int64(-1); before != opposite.reads.Load(); {
+		before = opposite.reads.Load()
+		select {
+		case <-opposite.ended:
+			return
+		case <-time.After(link.FlushTime):
+		}
+	}
+	abort()
 }
 
 // resetAfterFlush resets the connection once the client has what was written to it.
