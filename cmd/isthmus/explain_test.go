@@ -225,6 +225,10 @@ func TestHeadline(t *testing.T) {
 		forecast []survival.Name
 		want     string
 	}{
+		"an unsupported rule": {
+			e:    answer.Explanation{Request: &answer.Request{By: "VirtualService shop/web", Unsupported: "redirect"}},
+			want: "web.shop for clients in west is refusing this request with status 500: its rule has redirect.",
+		},
 		"the last cluster is ejected": {
 			e: answer.Explanation{Candidates: []answer.Explained{{
 				Cluster: "east", State: "in", Share: 1, Reason: "ejected",

@@ -57,6 +57,9 @@ func (e explanation) headline(asked string) string {
 	if len(e.Without) > 0 {
 		verb = ", without " + joinNames(e.Without, "and") + ", would be "
 	}
+	if e.Request != nil && e.Request.Unsupported != "" {
+		return name + clients + verb + "refusing this request with status 500: its rule has " + e.Request.Unsupported + "."
+	}
 	if e.Request != nil && e.Request.By != "" { // its rule may route to subsets, or to other services
 		return name + clients + verb + describeDestinations(e.requestDestinations()) + "."
 	}

@@ -43,6 +43,14 @@ func (r *Rule) Refusing(action string) Rule {
 // Match has conditions that must all hold.
 type Match []Condition
 
+// anyPath has the patterns that users write for all paths.
+var anyPath = []string{Prefix("").text, Prefix("/").text, regexPrefix + ".*)$", regexPrefix + "/.*)$"}
+
+// IsCatchAll reports whether a match is meant for all requests.
+func (m Match) IsCatchAll() bool {
+	return !slices.ContainsFunc(m, func(c Condition) bool { return c.Field != FieldPath || !slices.Contains(anyPath, c.Pattern.text) })
+}
+
 // The fields of a Condition that are no headers, named as in HTTP/2. A tunnel takes one that it does not know for a header, which
 // no request can have. So it skips the rule, instead of applying a part of it.
 const (

@@ -155,37 +155,32 @@ func (j *judgement) refuseHost(names naming, b *binding) (discovery.Key, finding
 
 // resolveRules returns the rules of a binding, with what their destinations mean for its host.
 func (j *judgement) resolveRules(b *binding) (rules []httprule.Rule) {
-	isElsewhere := func(d httprule.Destination) bool {
-		return b.relative(d).Service != "" || d.Subset != "" || d.Cluster != ""
-	}
+	isElsewhere := func(d httprule.Destination) bool { return d.Service != "" || d.Subset != "" || d.Cluster != "" }
 	for _, r := range b.VirtualService.rules {
-		if len(r.rewritesFor) > 0 && !slices.ContainsFunc(r.rewritesFor, isElsewhere) {
-			continue
+		r.Route = j.resolveRoute(b, r.Route)
+		rewritesForHost := len(r.rewritesFor) > 0 && !slices.ContainsFunc(j.resolveRoute(b, r.rewritesFor), isElsewhere)
+		if !rewritesForHost {
+			rules = append(rules, r.Rule)
 		}
-
-		r.Route = slices.Clone(r.Route)
-		for i, d := range r.Route {
-			d = b.relative(d)
-			// A routed Service follows the usual routing, and so does a subset.
-			d.Local = d.Local && !b.isOrdinary() && d.Subset == ""
-			j.placeSubset(&d, discovery.Key(cmp.Or(d.Service, b.rules.Service)))
-			r.Route[i] = d
-		}
-		r.Route = j.withoutUnreleased(r.Route, b.service())
-		rules = append(rules, r.Rule)
 	}
 	return rules
 }
 
-// relative returns a destination without its service, if that is the binding's.
-func (b *binding) relative(d httprule.Destination) httprule.Destination {
-	if d.Service != "" && d.Service == b.rules.Alias { // it only looks like NAME.NAMESPACE
-		d.Service, d.Local = "", false
+func (j *judgement) resolveRoute(b *binding, route []httprule.Destination) []httprule.Destination {
+	route = slices.Clone(route)
+	for i := range route {
+		d := &route[i]
+		if d.Service != "" && d.Service == b.rules.Alias { // it only looks like NAME.NAMESPACE
+			d.Service, d.Local = "", false
+		}
+		// A routed Service follows the usual routing, and so does a subset.
+		d.Local = d.Local && !b.isOrdinary() && d.Subset == ""
+		j.placeSubset(d, discovery.Key(cmp.Or(d.Service, b.rules.Service)))
+		if d.Service == b.rules.Service {
+			d.Service = ""
+		}
 	}
-	if d.Service == b.rules.Service {
-		d.Service = ""
-	}
-	return d
+	return j.withoutUnreleased(route, b.service())
 }
 
 // reportRefusals says which requests get an error. The unsupported field has its own finding, with the remedy.

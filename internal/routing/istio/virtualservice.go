@@ -44,7 +44,7 @@ type VirtualService struct {
 type rule struct {
 	httprule.Rule
 	// rewritesFor are the destinations of a rule that refuses only because of its rewrite. A host skips the rule if they all are
-	// that host, because a later rule then leads to the same servers.
+	// that host, to which its requests go by default.
 	rewritesFor []httprule.Destination
 }
 
@@ -126,15 +126,13 @@ func (p *parser) rule(f field, hosts []host) (r rule, ok bool) {
 
 	supported := append([]string{"name", "match", "route", "timeout", "retries"}, p.ignore(f, otherActions...)...)
 	var matches []field
-	hasValidFields := p.succeeds("one rule", func() { // an unknown field may be a misspelt match
-		matches = p.list(p.object(f, supported...).get("match"))
-	})
-	hasValidRoute := p.succeeds("one rule", func() {
+	isValid := p.succeeds("one rule", func() { // an unknown field may be a misspelt match
 		before := len(p.omitted)
+		matches = p.list(p.object(f, supported...).get("match"))
 		for _, d := range p.list(f.get("route")) {
 			r.Route = append(r.Route, p.destination(d, hosts))
 		}
-		if len(r.Route) == 0 && hasValidFields && len(p.omitted) == before {
+		if len(r.Route) == 0 && len(p.omitted) == before {
 			p.problem(f.get("route"), "needs a destination")
 		}
 	})
@@ -150,18 +148,18 @@ func (p *parser) rule(f field, hosts []host) (r rule, ok bool) {
 	r.Retries = p.retries(f.get("retries"))
 
 	// A rule for all requests does not refuse them, because that would take the whole service down.
-	singlesOut := len(r.Matches) > 0 && !slices.ContainsFunc(r.Matches, func(m httprule.Match) bool { return len(m) == 0 })
+	singlesOut := len(r.Matches) > 0 && !slices.ContainsFunc(r.Matches, httprule.Match.IsCatchAll)
 	i := slices.IndexFunc(divertingActions, func(name string) bool { return f.get(name).value != nil })
 	if singlesOut && i >= 0 {
 		refusal := rule{Rule: r.Refusing(divertingActions[i])}
-		if refusal.Unsupported == "rewrite" && hasValidRoute {
+		if refusal.Unsupported == "rewrite" {
 			refusal.rewritesFor = r.Route
 		}
 		return refusal, true
 	}
 
 	canMatch := len(matches) == 0 || len(r.Matches) > 0
-	return r, hasValidFields && hasValidRoute && canMatch
+	return r, isValid && canMatch
 }
 
 // isForPods reports whether a match is not only for Istio's gateways.
@@ -264,6 +262,7 @@ func (p *parser) destination(f field, hosts []host) httprule.Destination {
 	case mayBeAlias && slices.Contains(hosts, h):
 		d = httprule.Destination{}
 	case mayBeAlias:
+		d.Service = h.text // or it would pass for the host
 		p.problem(to.get("host"), "must be [CLUSTER.]NAME.NAMESPACE.%s, or the name of a Service of namespace %s", p.zones[0], p.namespace)
 	case h.namespace != p.namespace: // or the rule's author could use the identity of its clients
 		p.problem(to.get("host"), "must be a service of namespace %s", p.namespace)

@@ -92,23 +92,30 @@ func TestSingledOutRequestIsRefused(t *testing.T) {
 		return "rewrite: {uri: /}, route: [{destination: {" + destination + "}}]"
 	}
 	for rule, want := range map[string]string{ // "" if the request reaches the next rule
-		orders + "directResponse: {status: 403}":                             "directResponse",
-		orders + "redirect: {uri: /}, fault: {}, other: 1":                   "redirect",
-		orders + "delegate: {name: other}":                                   "delegate",
-		orders + rewrite("host: plain"):                                      "rewrite",
-		orders + rewrite("host: web, subset: v2"):                            "rewrite",
-		orders + rewrite("host: east.web.shop.global"):                       "rewrite",
-		orders + rewrite("host: ledger.bank.global"):                         "rewrite",
-		orders + rewrite("host: example.org"):                                "rewrite",
-		"match: [{port: 80}, {queryParams: {q: {}}}], redirect: {uri: /}":    "redirect",
-		orders + rewrite("host: web"):                                        "",
-		orders + rewrite("host: web.shop.global, port: {number: 80}"):        "",
-		rewrite("host: plain"):                                               "",
-		"directResponse: {status: 403}":                                      "",
-		"match: [{name: all}], redirect: {uri: /}":                           "",
-		"match: [{uri: {prefix: /admin}}], redirect: {uri: /}":               "",
-		"match: [{uri: {prefix: /orders}, port: 80}], redirect: {uri: /}":    "",
-		"match: [{uri: {prefix: /}, gateways: [other]}], redirect: {uri: /}": "",
+		orders + "directResponse: {status: 403}":                          "directResponse",
+		orders + "redirect: {uri: /}, fault: {}, other: 1":                "redirect",
+		orders + "delegate: {name: other}":                                "delegate",
+		orders + rewrite("host: plain"):                                   "rewrite",
+		orders + rewrite("host: web, subset: v2"):                         "rewrite",
+		orders + rewrite("host: east.web.shop.global"):                    "rewrite",
+		orders + rewrite("host: ledger.bank.global"):                      "rewrite",
+		orders + rewrite("host: example.org"):                             "rewrite",
+		"match: [{port: 80}, {queryParams: {q: {}}}], redirect: {uri: /}": "redirect",
+		orders + rewrite("host: web"):                                     "",
+		orders + rewrite("host: web.shop.global, port: {number: 80}"):     "",
+		rewrite("host: plain"):                                            "",
+
+		orders + "rewrite: {uri: /}, route: [{destination: {host: web}, headers: {}}]":                             "",
+		orders + "rewrite: {uri: /}, route: [{destination: {host: web}, weight: 1}, {destination: {host: plain}}]": "",
+
+		"match: [{uri: {prefix: /}}], delegate: {name: other}":                  "",
+		"match: [{uri: {regex: '.*'}}], redirect: {uri: /}":                     "",
+		"match: [{uri: {prefix: /}, method: {exact: GET}}], redirect: {uri: /}": "redirect",
+		"directResponse: {status: 403}":                                         "",
+		"match: [{name: all}], redirect: {uri: /}":                              "",
+		"match: [{uri: {prefix: /admin}}], redirect: {uri: /}":                  "",
+		"match: [{uri: {prefix: /orders}, port: 80}], redirect: {uri: /}":       "",
+		"match: [{uri: {prefix: /}, gateways: [other]}], redirect: {uri: /}":    "",
 	} {
 		for _, host := range []string{"web.shop.global", "web", "www.example.com"} {
 			c := newCluster(t)
