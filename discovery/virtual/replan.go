@@ -114,15 +114,17 @@ func (v vip) shouldUnfreeze(now time.Time) bool {
 }
 
 // gatewaysChanged reports whether the gateways to which a frozen virtual IP still forwards have changed. It compares those of
-// each export to which the frozen decision sends traffic, and that is now switching between gateways and the tunnel.
+// each export to which the frozen decision sends traffic, unless it has already completed its own move to the tunnel.
 //
 // An exporting cluster keeps the gateways of a switching service for longer than listenTime. It withdraws them sooner if another
-// Service has got their addresses, and the virtual IP must then stop using them at once.
+// Service has got their addresses, and the virtual IP must then stop using them at once. So it must for a cluster that stays
+// with its gateways.
 func gatewaysChanged(frozen, latest *answer.Decision) bool {
 	for i, old := range frozen.Entry.Candidates {
 		getsTraffic := frozen.All.Verdicts[i].In
 		export := latest.Entry.Candidate(old.Cluster)
-		if getsTraffic && export != nil && export.Switching && !reflect.DeepEqual(export.Gateways, old.Service.Gateways) {
+		listsGateways := export != nil && (export.Switching || !export.Tunnel)
+		if getsTraffic && listsGateways && !reflect.DeepEqual(export.Gateways, old.Service.Gateways) {
 			return true
 		}
 	}

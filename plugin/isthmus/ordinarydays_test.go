@@ -22,7 +22,16 @@ func TestGlobalNamesOnOrdinaryDays(t *testing.T) {
 		seeds = 3
 	}
 
+	var all []uint64
 	for seed := range seeds {
+		all = append(all, seed)
+	}
+	const addressMovesDuringSwitch = 415 // in one cluster, while another moves to the tunnel
+	if seeds <= addressMovesDuringSwitch {
+		all = append(all, addressMovesDuringSwitch)
+	}
+
+	for _, seed := range all {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				simteams.Check(t, seed, func(from *replica.Subscriber, random func() uint64) plugin.Handler {
