@@ -53,7 +53,8 @@ func (a *attempt) copyBothWays(fromClient io.Reader, server io.ReadWriter) {
 	x := a.exchange
 	toServer := &direction{from: fromClient, to: server, closeWrite: a.conn.CloseWrite, reset: func() { _ = a.conn.Close() }}
 	toClient := &direction{from: server, to: x.client, closeWrite: x.client.CloseWrite, reset: x.client.resetAfterFlush}
-	toServer.ended, toClient.ended = make(chan struct{}), make(chan struct{})
+	toServer.ended = make(chan struct{})
+	toClient.ended = make(chan struct{})
 	abort := func() {
 		socket.Reset(x.client.Conn)
 		toServer.reset()
