@@ -14,6 +14,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 // clusterFlags adds the flags that name clusters.
@@ -131,8 +133,8 @@ func readValues(file, expose string) (map[string]any, error) {
 	var text []byte
 	if file != "" {
 		var err error
-		if text, err = os.ReadFile(file); err != nil {
-			return nil, usage(fmt.Errorf("--values %s: %w", file, err))
+		if text, err = textfile.ReadFile(file, config.MaxFileSize); err != nil {
+			return nil, usage(fmt.Errorf("--values: %w: name a file of chart values", err))
 		}
 	}
 	values, err := kubecmd.ParseValues(file, text, expose)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
@@ -177,21 +177,10 @@ func (f *conversionFlags) parseService(text string) (discovery.Key, error) {
 const maxManifests = 32 << 20
 
 func (f *conversionFlags) printFile(cmd *cobra.Command, convert converter) error {
-	in := cmd.InOrStdin()
-	if f.file != "-" {
-		file, err := os.Open(f.file)
-		if err != nil {
-			return usage(fmt.Errorf("--filename: %w", err))
-		}
-		defer file.Close()
-		in = file
-	}
-	text, err := io.ReadAll(io.LimitReader(in, maxManifests+1))
+	text, err := textfile.ReadInput(f.file, cmd.InOrStdin(), maxManifests)
 	switch {
 	case err != nil:
-		return usage(fmt.Errorf("--filename: %w: name one file", err))
-	case len(text) > maxManifests:
-		return usage(fmt.Errorf("%s has more than %d MiB: pass the file that has the Service", f.file, maxManifests>>20))
+		return usage(fmt.Errorf("--filename: %w: name the one file that has the Service", err))
 	case len(text) == 0:
 		return usage(fmt.Errorf("%s is empty: a shell empties the file that the output goes to, so write to another one", f.file))
 	}

@@ -2,11 +2,13 @@ package manifest
 
 import (
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
@@ -71,7 +73,9 @@ func (b *backups) takeInherited(name string) []byte {
 		return nil
 	}
 	delete(b.inherited, name)
-	data, _ := os.ReadFile(filepath.Join(b.dir, name)) // an unreadable backup is as good as none
+
+	// An unreadable backup is as good as none. One of objects may be larger than its manifest.
+	data, _ := textfile.ReadFile(filepath.Join(b.dir, name), math.MaxInt32)
 	return data
 }
 

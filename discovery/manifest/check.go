@@ -100,8 +100,8 @@ func (d *directory) buildReport(run *sourceRun, settings kube.Settings, extraNot
 	problems, notes := d.locateFindings(run.aboutObjects.problems), d.locateFindings(run.aboutObjects.notes)
 
 	return &Report{
-		Problems: mergeProblems(problems, d.parseErrors(), ineffective, ruleProblems, hostProblems),
-		Notes:    mergeProblems(notes, ineffectiveNotes, extraNotes, hostNotes, d.noteOtherTools(records)),
+		Problems: limitRepeats(mergeProblems(problems, d.parseErrors(), ineffective, ruleProblems, hostProblems)),
+		Notes:    limitRepeats(mergeProblems(notes, ineffectiveNotes, extraNotes, hostNotes, d.noteOtherTools(records))),
 		Rules:    ruleNotes,
 		Services: d.countServices(),
 		Exported: len(records),

@@ -51,8 +51,7 @@ type fileContent struct {
 // addInvalid records an object with an error, so that its last valid version is kept, and its service does not count as removed.
 func (c *fileContent) addInvalid(head *header) {
 	id := objectID{head.Kind, head.Metadata.Namespace, head.Metadata.Name}
-	isKnownKind := apiVersions[id.kind] != "" || id.kind == "Endpoints"
-	if !isKnownKind {
+	if !isKnownKind(id.kind) {
 		id.kind = "" // it may be any kind, misspelt
 	}
 	if !isClusterScoped(id.kind) {
@@ -63,7 +62,7 @@ func (c *fileContent) addInvalid(head *header) {
 	if id.name == "" {
 		c.mayContainAny = true
 	}
-	if !isKnownKind || slices.Contains(declaringKinds, id.kind) { // an EndpointSlice names its service in a label
+	if id.kind == "" || slices.Contains(declaringKinds, id.kind) { // an EndpointSlice names its service in a label
 		c.invalidServices = append(c.invalidServices, id.name, head.Metadata.Labels[discoveryv1.LabelServiceName])
 	}
 }

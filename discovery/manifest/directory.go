@@ -19,6 +19,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 // This file keeps the parsed state of a manifest directory. read brings it up to date with the files, and publish passes the
@@ -78,7 +79,7 @@ type file struct {
 func newDirectory(path string) *directory {
 	return &directory{
 		path: filepath.Clean(path), log: slog.New(slog.DiscardHandler), files: map[string]*file{}, backups: &backups{},
-		readFile: (*os.Root).ReadFile,
+		readFile: readText,
 		brokenGauge: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "isthmus_manifest_broken_files",
 			Help: "Manifest files with errors, whose invalid objects keep their last valid version.",
@@ -259,13 +260,22 @@ func (f *file) isUnchanged(info fs.FileInfo) bool {
 }
 
 func (d *directory) readManifest(root *os.Root, info fs.FileInfo, name string) ([]byte, error) {
-	switch {
-	case !info.Mode().IsRegular(): // reading a pipe may never end
+	if !info.Mode().IsRegular() { // reading a pipe may never end
 		return nil, errors.New("is not a regular file")
-	case info.Size() > MaxFileSize:
+	}
+	if info.Size() > MaxFileSize { // each poll would read it again
 		return nil, errTooLarge
 	}
 	return d.readFile(root, name)
+}
+
+func readText(root *os.Root, name string) ([]byte, error) {
+	f, err := root.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return textfile.Read(f, MaxFileSize)
 }
 
 // describeReadError says why a file can't be read.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // This file decodes an object into its Go type, and explains wrong and unknown fields with their lines. The JSON decoder finds
@@ -74,8 +75,7 @@ func (p *parser) recordUnknownField(n *yaml.Node, value metav1.Object, err error
 	line := cmp.Or(lineOf(n, path), n.Line)
 
 	// The name may only look right, because it contains a character such as a zero-width space.
-	const onlyLine = 1
-	correction := suggest.Invisible([]byte(path), onlyLine)
+	correction := yamlfile.Invisible(path)
 
 	isFromAPIServer := value.GetUID() != "" // an API server has no misspelt fields, but may be newer
 	if correction == "" && !isFromAPIServer {

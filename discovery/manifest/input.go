@@ -2,8 +2,8 @@ package manifest
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 // This file reads the input of [Check]. A watcher, Isthmus's controller, reads only the files at the top of a directory. Check
@@ -53,22 +55,13 @@ func (d *directory) hasManifest() bool {
 }
 
 // readSingle reads one file, which may be a pipe, or the standard input for "-".
-func (d *directory) readSingle(name string) (err error) {
-	input := os.Stdin
-	if name != "-" {
-		input, err = os.Open(filepath.Clean(name))
-		if err != nil {
-			return err
-		}
-		defer input.Close()
+func (d *directory) readSingle(name string) error {
+	text, err := textfile.ReadInput(name, os.Stdin, MaxFileSize)
+	if errors.Is(err, textfile.TooLargeError(MaxFileSize)) {
+		return fmt.Errorf("%s: %w", name, errTooLarge)
 	}
-
-	text, err := io.ReadAll(io.LimitReader(input, MaxFileSize+1))
 	if err != nil {
 		return err
-	}
-	if len(text) > MaxFileSize {
-		return fmt.Errorf("%s: %w", name, errTooLarge)
 	}
 
 	// A failed command in a pipeline leaves an empty input, which must not pass.
@@ -85,7 +78,7 @@ func (d *directory) textOf(name string) []byte {
 	if f := d.files[name]; f != nil && f.text != nil {
 		return f.text
 	}
-	text, _ := os.ReadFile(filepath.Join(d.path, name))
+	text, _ := textfile.ReadFile(filepath.Join(d.path, name), MaxFileSize)
 	return text
 }
 

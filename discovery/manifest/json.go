@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // This file reads JSON into YAML nodes with line numbers, so that the rest of the package handles one format. The YAML parser
@@ -15,19 +17,23 @@ import (
 
 var errTruncated = errors.New("unexpected end of file inside an object: check that the file is complete")
 
-// parseJSON returns the values before the first error, and the line at which it stopped. text begins at firstLine of its file.
-func parseJSON(text []byte, firstLine int) (documents []*yaml.Node, lastLine int, _ error) {
-	// The later steps judge duplicate keys and invalid text, as they do in YAML.
-	decoder := jsontext.NewDecoder(bytes.NewReader(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
-	r := &jsonReader{text: text, line: firstLine, decoder: decoder}
+// parseJSON returns the values before the first error. They begin at the offset start.
+func parseJSON(text []byte, start int) (documents []*yaml.Node, _ *yamlfile.Error) {
+	if err := yamlfile.CheckUTF8(text); err != nil {
+		return nil, err
+	}
+
+	// The later steps judge repeated keys, as they do in YAML. Half of a surrogate pair becomes U+FFFD, as in Kubernetes.
+	decoder := jsontext.NewDecoder(bytes.NewReader(text[start:]), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	r := &jsonReader{text: text[start:], line: 1 + bytes.Count(text[:start], []byte("\n")), decoder: decoder}
 
 	for {
 		n, err := r.readValue(0)
 		if errors.Is(err, io.EOF) {
-			return documents, r.line, nil
+			return documents, nil
 		}
 		if err != nil {
-			return documents, r.line, err
+			return documents, &yamlfile.Error{Line: r.line, Text: err.Error()}
 		}
 		documents = append(documents, n)
 	}
@@ -47,8 +53,8 @@ func (r *jsonReader) readValue(depth int) (*yaml.Node, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case depth > 2*maxDepth: // maxDepth is enforced later; this protects the stack
-		return nil, errors.New(tooDeepMessage)
+	case depth > yamlfile.MaxDepth: // this protects the stack
+		return nil, yamlfile.TooDeep(r.line)
 	}
 
 	if kind := token.Kind(); kind == '{' || kind == '[' {

@@ -76,6 +76,8 @@ func expectedGroup(kind string) string {
 	return schema.FromAPIVersionAndKind(apiVersions[kind], "").Group
 }
 
+func isKnownKind(kind string) bool { return apiVersions[kind] != "" || kind == "Endpoints" }
+
 func isClusterScoped(kind string) bool { return kind == "Node" || kind == "ServiceCIDR" }
 
 // checkUnsupportedKind records an error for an object that is not read, if its apiVersion or kind is probably wrong.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -14,44 +15,34 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // This file parses one manifest into objects and errors. A file is split at its "---" lines into parts (text.go), a part into
 // YAML or JSON documents, and each document becomes an object of its Go type (field.go). An error affects as little as possible.
 
-// Limits on what a file becomes.
-const (
-	// maxTokens bounds the lines, commas and brackets. There are at most two YAML nodes for each, of some 200 bytes.
-	maxTokens = 600_000
-	// maxDepth bounds the nesting. A Kubernetes object is some 15 levels deep.
-	maxDepth = 100
-	// maxExpandedSize bounds the size after YAML aliases are expanded, because they can make a small text large ("billion laughs").
-	// Each node counts as 16 bytes plus its text.
-	maxExpandedSize = 4 * MaxFileSize
-	// maxProblems of a file are enough to correct it in one round.
-	maxProblems = 20
-)
+// maxProblems of a file are enough to correct it in one round.
+const maxProblems = 20
 
-var tooDeepMessage = fmt.Sprintf("nested deeper than %d levels: a bracket or the end of an alias may be missing", maxDepth)
+// signOfObject is in a text that is meant as a manifest, but cannot be parsed. A NUL byte hides what the text has.
+var signOfObject = regexp.MustCompile(`apiVersion|(?m)^kind:|\x00`)
 
 var hashSeed = maphash.MakeSeed()
 
 // parser reads one file.
 type parser struct {
-	content      fileContent // the result so far
-	file         string
-	expandedSize int  // of the documents so far: see maxExpandedSize
-	errorCount   int  // including those beyond maxProblems
-	hasObject    bool // a document has a type or a name, as a Kubernetes object does
+	content    fileContent // the result so far
+	file       string
+	budget     yamlfile.Budget
+	errorCount int  // including those beyond maxProblems
+	hasObject  bool // a document looks like a Kubernetes object
 }
 
 // parse returns all objects and errors of a file.
 func parse(file string, data []byte) fileContent {
 	p := &parser{file: file}
-	if countTokens(data) > maxTokens {
-		const noLine = 0 // the error is about the whole file
-		p.recordUnparsed(data, noLine, fmt.Sprintf("more than %d lines, commas and brackets: split it", maxTokens))
+	if err := yamlfile.CheckTokens(data); err != nil {
+		p.recordUnparsed(data, err)
 	} else {
 		for _, part := range splitParts(data) {
 			p.parsePart(part)
@@ -59,72 +50,78 @@ func parse(file string, data []byte) fileContent {
 	}
 
 	// A file without any sign of a Kubernetes object is meant for another tool, so its errors don't count.
-	hasAPIVersion := func(text string) bool { return strings.Contains(text, "apiVersion") }
-	isManifest := p.hasObject || slices.ContainsFunc(p.content.unparsedTexts, hasAPIVersion)
+	isManifest := p.hasObject || slices.ContainsFunc(p.content.unparsedTexts, signOfObject.MatchString)
 	if !isManifest && len(p.content.errs) > 0 {
 		return fileContent{notManifest: true}
 	}
 	return p.content
 }
 
-func countTokens(data []byte) (n int) {
-	for _, token := range []string{"\n", ",", "[", "{"} {
-		n += bytes.Count(data, []byte(token))
-	}
-	return n
-}
-
 // parsePart reads the documents of a part, up to its first syntax error.
 func (p *parser) parsePart(part part) {
 	isJSONFile := strings.EqualFold(filepath.Ext(p.file), ".json")
-	documents, errLine, err := part.documents(isJSONFile)
+	documents, syntaxErr := part.documents(isJSONFile)
 
 	for _, n := range documents {
-		if problem := p.checkLimits(n, 0); problem != "" {
-			p.recordUnparsed(part.text, n.Line, problem)
+		if err := p.budget.Spend(n); err != nil {
+			p.recordUnparsed(part.text, err)
 			return
 		}
 		p.parseDocument(n)
 	}
 
-	if err != nil {
-		p.recordSyntaxError(part, errLine, err)
+	if syntaxErr != nil {
+		p.recordUnparsed(part.text, syntaxErr)
 	}
 }
 
-// checkLimits walks a node with its aliases expanded, and adds to expandedSize. It returns the problem if the node is too deep,
-// or makes the file too large, and otherwise "".
-func (p *parser) checkLimits(n *yaml.Node, depth int) string {
-	if n.Kind == yaml.AliasNode {
-		return p.checkLimits(n.Alias, depth+1)
-	}
-
-	p.expandedSize += 16 + len(n.Value)
-	if depth > maxDepth {
-		return tooDeepMessage
-	}
-	if p.expandedSize > maxExpandedSize {
-		return fmt.Sprintf("its YAML aliases expand to more than %d MiB: inline them, and split the file", maxExpandedSize>>20)
-	}
-
-	for _, child := range n.Content {
-		if problem := p.checkLimits(child, depth+1); problem != "" {
-			return problem
-		}
-	}
-	return ""
-}
-
-// header has the fields that are read from any document, whatever its kind.
+// header has the fields that are read from any document, whatever its kind. Those of a wrong type are empty.
 type header struct {
-	APIVersion string `yaml:"apiVersion"`
-	Kind       string
-	Metadata   struct {
-		Name, Namespace string
-		Labels          map[string]string
-		Annotations     map[string]yaml.Node
+	APIVersion, Kind string
+	Metadata         struct {
+		Name, Namespace     string
+		Labels, Annotations map[string]string
 	}
-	Items []yaml.Node // of a list
+	Items []*yaml.Node // of a list
+}
+
+func readHeader(n *yaml.Node) *header {
+	fields := yamlfile.Fields(n)
+	h := &header{APIVersion: textOf(fields["apiVersion"]), Kind: textOf(fields["kind"])}
+	if items := fields["items"]; items != nil && items.Kind == yaml.SequenceNode {
+		h.Items = items.Content
+	}
+
+	metadata := yamlfile.Fields(fields["metadata"])
+	h.Metadata.Name, h.Metadata.Namespace = textOf(metadata["name"]), textOf(metadata["namespace"])
+	h.Metadata.Labels, h.Metadata.Annotations = textsOf(metadata["labels"]), textsOf(metadata["annotations"])
+	return h
+}
+
+// textOf returns the text of a scalar, and "" for anything else.
+func textOf(n *yaml.Node) string {
+	if n == nil || n.Tag == "!!null" {
+		return ""
+	}
+	return n.Value
+}
+
+func textsOf(mapping *yaml.Node) map[string]string {
+	texts := map[string]string{}
+	for key, value := range yamlfile.Fields(mapping) {
+		texts[key] = textOf(value)
+	}
+	return texts
+}
+
+// looksLikeObject reports whether a document is a Kubernetes object or a list of them, even with errors.
+func looksLikeObject(n *yaml.Node, head *header) bool {
+	if n.Kind == yaml.SequenceNode {
+		head = &header{Items: n.Content}
+	}
+	hasKnownItem := slices.ContainsFunc(head.Items, func(item *yaml.Node) bool { return isKnownKind(readHeader(item).Kind) })
+	hasType := head.Kind != "" && head.APIVersion != ""
+	return hasType || head.Metadata.Name != "" || isKnownKind(head.Kind) || hasKnownItem
 }
 
 func (h *header) groupVersionKind() schema.GroupVersionKind {
@@ -139,24 +136,27 @@ func (h *header) isList() bool {
 // parseDocument reads an object or a list of them. For an object without errors, it also records why its hosts cannot be
 // published (unpublished.go), and a hint if the object is meant for another tool (othertools.go).
 func (p *parser) parseDocument(n *yaml.Node) {
-	var head header
-	_ = n.Decode(&head) // decodeDocument reports the errors of the objects that matter
-	hasType := head.Kind != "" && head.APIVersion != ""
-	if hasType || head.Metadata.Name != "" {
-		p.hasObject = true
+	head := readHeader(n)
+	p.hasObject = p.hasObject || looksLikeObject(n, head)
+
+	// Of joined objects, the header shows only the last.
+	if err := yamlfile.FindRepeat(n); err != nil {
+		err.Text += ", or put --- between the objects"
+		p.recordUnparsed(wordsOf(nil, n), err)
+		return
 	}
 
-	if hasType && head.isList() {
-		for i := range head.Items {
-			p.parseDocument(listItem(&head.Items[i], &head))
+	if head.APIVersion != "" && head.isList() {
+		for _, item := range head.Items {
+			p.parseDocument(listItem(item, head))
 		}
 		return
 	}
 
 	errorsBefore := p.errorCount
-	o := p.decodeDocument(n, &head)
+	o := p.decodeDocument(n, head)
 	if p.errorCount > errorsBefore {
-		p.content.addInvalid(&head)
+		p.content.addInvalid(head)
 		return
 	}
 
@@ -169,8 +169,8 @@ func (p *parser) parseDocument(n *yaml.Node) {
 		p.content.objects = append(p.content.objects, o)
 		forKube = o.value
 	}
-	p.checkPublishable(n, &head, forKube)
-	p.recordHint(n, &head)
+	p.checkPublishable(n, head, forKube)
+	p.recordHint(n, head)
 }
 
 // decodeDocument records the errors of a document that is no list. It returns its object, even one with errors, or nil if there is
@@ -178,6 +178,8 @@ func (p *parser) parseDocument(n *yaml.Node) {
 func (p *parser) decodeDocument(n *yaml.Node, head *header) *object {
 	switch gvk := head.groupVersionKind(); {
 	case n.ShortTag() == "!!null": // only comments
+	case n.Kind == yaml.SequenceNode:
+		p.errorf(n.Line, "not a Kubernetes object, but a list: put --- between its objects, or make them the items of a List")
 	case head.APIVersion == "" && head.Kind == "":
 		p.errorf(n.Line, "not a Kubernetes object: apiVersion and kind are missing")
 	case head.APIVersion == "":
@@ -230,12 +232,14 @@ func (p *parser) decodeObject(n *yaml.Node, gvk schema.GroupVersionKind) *object
 
 // toJSON returns a document as JSON, which the Kubernetes types decode. It returns nil after recording errors.
 func (p *parser) toJSON(n *yaml.Node) []byte {
+	if err := yamlfile.CheckKeys(n, yamlfile.RefuseRepeats); err != nil {
+		p.errorf(err.Line, "%s", err)
+		return nil
+	}
+
 	var fields map[string]any
 	if err := n.Decode(&fields); err != nil {
-		for message := range strings.SplitSeq(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
-			line, problem := splitYAMLError(message)
-			p.errorf(line, "%s", problem)
-		}
+		p.errorf(n.Line, "%s", yamlfile.Explain(nil, err))
 		return nil
 	}
 
@@ -247,24 +251,15 @@ func (p *parser) toJSON(n *yaml.Node) []byte {
 	return text
 }
 
-// recordSyntaxError records a part that can't be parsed. If an invisible character is the likely cause, the error names it.
-func (p *parser) recordSyntaxError(part part, line int, err error) {
-	for _, suspect := range []int{line, line - 1} { // the YAML parser may notice the character one line later
-		if problem := suggest.Invisible(part.text, suspect-part.linesBefore); problem != "" && suspect > part.linesBefore {
-			p.recordUnparsed(part.text, suspect, problem)
-			return
-		}
-	}
-	p.recordUnparsed(part.text, line, err.Error())
-}
-
 // recordUnparsed records an error in a text whose objects are therefore unknown.
-func (p *parser) recordUnparsed(text []byte, line int, problem string) {
+func (p *parser) recordUnparsed(text []byte, err *yamlfile.Error) {
+	problem := err.Text
+
 	// That annotation lists the clients that may connect, so the user must learn that a new restriction does not apply yet.
 	if bytes.Contains(text, []byte(export.AnnotationClients)) {
 		problem += ". Until the file is valid, a running watcher keeps the previous " + export.AnnotationClients + ", which may allow all"
 	}
-	p.errorf(line, "%s", problem)
+	p.errorf(err.Line, "%s", problem)
 
 	p.content.mayContainAny = true
 	p.content.unparsedTexts = append(p.content.unparsedTexts, string(text))
@@ -277,4 +272,13 @@ func (p *parser) errorf(line int, format string, args ...any) {
 		text := fmt.Sprintf("%.300s", fmt.Sprintf(format, args...))
 		p.content.errs = append(p.content.errs, Problem{File: p.file, Line: line, Text: text})
 	}
+}
+
+// wordsOf appends the keys and values at and below a node, as a stand-in for its text.
+func wordsOf(text []byte, n *yaml.Node) []byte {
+	text = append(append(text, n.Value...), ' ')
+	for _, child := range n.Content {
+		text = wordsOf(text, child)
+	}
+	return text
 }

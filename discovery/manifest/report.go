@@ -3,6 +3,7 @@ package manifest
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -36,6 +37,28 @@ func (p Problem) compare(o Problem) int {
 // mergeProblems returns the problems of all lists, sorted and without duplicates.
 func mergeProblems(lists ...[]Problem) []Problem {
 	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(lists...)), Problem.compare))
+}
+
+var digits = regexp.MustCompile(`\d+`)
+
+// limitRepeats keeps maxProblems of the problems that differ only in their numbers. The last of them counts the rest.
+func limitRepeats(all []Problem) (kept []Problem) {
+	counts, last := map[string]int{}, map[string]int{}
+	for _, p := range all {
+		form := digits.ReplaceAllString(p.Text, "0")
+		counts[form]++
+		if counts[form] <= maxProblems {
+			last[form] = len(kept)
+			kept = append(kept, p)
+		}
+	}
+
+	for form, n := range counts {
+		if n > maxProblems {
+			kept[last[form]].Text += fmt.Sprintf(" (and %d more like it)", n-maxProblems)
+		}
+	}
+	return kept
 }
 
 // Report is the result of [Check].

@@ -2,22 +2,19 @@ package manifest
 
 import (
 	"bytes"
-	"errors"
-	"io"
+	"fmt"
 	"regexp"
-	"sort"
+	"slices"
 	"strconv"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // This file turns the text of a manifest into YAML nodes, one for each document. Nodes and errors have the line numbers of the
 // whole file.
-
-// maxErrorSearchSize is the size of the largest text in which findErrorLine searches. A search parses the text some 15 times.
-const maxErrorSearchSize = 256 << 10
 
 // part is the text of a file from one "---" line to the next. Each is parsed separately, so that an error in one does not affect
 // the others.
@@ -28,11 +25,6 @@ type part struct {
 
 // splitParts returns the parts of a file.
 func splitParts(data []byte) (parts []part) {
-	// Windows editors write a byte order mark, which concatenated files also have in the middle.
-	const byteOrderMark = "\ufeff"
-	data = bytes.TrimPrefix(data, []byte(byteOrderMark))
-	data = bytes.ReplaceAll(data, []byte("\n"+byteOrderMark), []byte("\n"))
-
 	linesBefore := 0
 	for {
 		end := findSeparator(data)
@@ -65,76 +57,68 @@ func findSeparator(data []byte) int {
 	}
 }
 
-// documents returns the documents before the first error, and that error with its line.
-func (p part) documents(isJSONFile bool) (documents []*yaml.Node, errLine int, err error) {
-	if line, problem := suggest.NotUTF8(p.text); line > 0 {
-		return nil, p.linesBefore + line, errors.New(problem)
-	}
+// beforeBrace matches a part up to a brace with which it begins.
+var beforeBrace = regexp.MustCompile(`^(---([ \t]+#[^\r\n]*[\r\n])?)?\s*\{`)
 
+// documents returns the documents before the first error.
+func (p part) documents(isJSONFile bool) (documents []*yaml.Node, err *yamlfile.Error) {
 	// A brace starts JSON, or YAML in flow style. It is YAML if not even the first value is JSON, unless the file is named .json.
-	if content := bytes.TrimSpace(bytes.TrimPrefix(p.text, []byte("---"))); bytes.HasPrefix(content, []byte("{")) {
-		start := bytes.IndexByte(p.text, '{')
-		firstLine := p.linesBefore + 1 + bytes.Count(p.text[:start], []byte("\n"))
-		documents, errLine, err = parseJSON(p.text[start:], firstLine)
-		mayBeYAML := err != nil && len(documents) == 0 && !isJSONFile
-		if !mayBeYAML {
-			return documents, errLine, err
-		}
+	start := beforeBrace.FindIndex(p.text)
+	isJSON := start != nil
+	if isJSON {
+		documents, err = parseJSON(p.text, start[1]-len("{"))
+		isJSON = err == nil || len(documents) > 0 || isJSONFile
+	}
+	if !isJSON {
+		documents, err = yamlfile.ParseUnbounded(p.text)
 	}
 
-	documents, err = parseYAML(p.text)
 	for _, n := range documents {
-		shiftLines(n, p.linesBefore)
+		p.adjust(n)
 	}
-	if err == nil {
-		return documents, 0, nil
+	if err != nil {
+		err.Line += p.linesBefore
 	}
-
-	line, problem := splitYAMLError(err.Error())
-	if len(p.text) <= maxErrorSearchSize {
-		line = findErrorLine(p.text, err)
-	}
-	return documents, p.linesBefore + line, errors.New(suggest.YAMLError(problem))
+	return documents, err
 }
 
-// parseYAML returns the documents before the first error.
-func parseYAML(text []byte) (documents []*yaml.Node, _ error) {
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	for {
-		var n yaml.Node
-		err := decoder.Decode(&n)
-		if errors.Is(err, io.EOF) {
-			return documents, nil
+// adjust gives nodes their lines in the file, and the meaning that they have for Kubernetes, whose decoder reads YAML 1.1.
+func (p part) adjust(n *yaml.Node) {
+	n.Line += p.linesBefore
+	if n.Tag == "!!timestamp" {
+		n.Tag = "!!str"
+	}
+
+	for i, child := range n.Content {
+		p.adjust(child)
+		if isKey := n.Kind == yaml.MappingNode && i%2 == 0; isKey && child.Style == 0 {
+			adjustPlainKey(child)
 		}
-		if err != nil {
-			return documents, err
-		}
-		documents = append(documents, n.Content[0])
 	}
 }
 
-func shiftLines(n *yaml.Node, lines int) {
-	n.Line += lines
-	for _, child := range n.Content {
-		shiftLines(child, lines)
+// The further Booleans of YAML 1.1.
+var (
+	trueWords  = strings.Fields("y Y yes Yes YES on On ON")
+	falseWords = strings.Fields("n N no No NO off Off OFF")
+)
+
+// adjustPlainKey makes a string of a key that is a Boolean or a number, because JSON has no other keys.
+func adjustPlainKey(key *yaml.Node) {
+	var value any
+	switch {
+	case slices.Contains(trueWords, key.Value):
+		value = true
+	case slices.Contains(falseWords, key.Value):
+		value = false
+	case key.Tag == "!!bool", key.Tag == "!!int":
+		_ = key.Decode(&value) // the parser has chosen the tag by the text
+	case key.Tag == "!!float":
+		var number float32
+		_ = key.Decode(&number)
+		value = strconv.FormatFloat(float64(number), 'g', -1, 32)
+	default:
+		return
 	}
-}
-
-var yamlErrorPrefix = regexp.MustCompile(`^(?:yaml: )?(?:line (\d+): )?`)
-
-// splitYAMLError splits a message of the YAML parser into its line, or 0, and the rest.
-func splitYAMLError(message string) (line int, problem string) {
-	prefix := yamlErrorPrefix.FindStringSubmatch(message)
-	line, _ = strconv.Atoi(prefix[1])
-	return line, message[len(prefix[0]):]
-}
-
-// findErrorLine finds the line of a YAML error: the last line of the shortest prefix with this error. The parser reports the
-// start of the block, which may be far above.
-func findErrorLine(text []byte, err error) int {
-	lines := bytes.SplitAfter(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
-	return 1 + sort.Search(len(lines)-1, func(i int) bool {
-		_, prefixErr := parseYAML(bytes.Join(lines[:i+1], nil))
-		return prefixErr != nil && prefixErr.Error() == err.Error()
-	})
+	key.Tag, key.Value = "!!str", fmt.Sprint(value)
 }

@@ -16,10 +16,7 @@ import (
 
 // checkPublishable records why a document's hosts are not published. forKube is its object, or nil if kube does not read its kind.
 func (p *parser) checkPublishable(n *yaml.Node, head *header, forKube metav1.Object) {
-	asWritten := &metav1.ObjectMeta{Annotations: map[string]string{}} // decoding may have dropped the annotations
-	for key, text := range head.Metadata.Annotations {
-		asWritten.Annotations[key] = text.Value
-	}
+	asWritten := &metav1.ObjectMeta{Annotations: head.Metadata.Annotations} // decoding may have dropped them
 	if !export.WantsHosts(asWritten) || len(p.content.unpublished) >= maxProblems {
 		return
 	}

@@ -102,10 +102,10 @@ func (d *directory) invalidate(event fsnotify.Event) {
 // reportProblems logs and reports errors and objects that have no effect.
 func (d *directory) reportProblems() {
 	ineffective, notes := d.findIneffective(d.checkPods())
-	for _, p := range ineffective {
+	for _, p := range limitRepeats(ineffective) {
 		d.log.Warn("object in a manifest has no effect", "problem", p.String())
 	}
-	for _, p := range notes {
+	for _, p := range limitRepeats(notes) {
 		d.log.Info("part of a manifest is ignored", "note", p.String())
 	}
 	if skipped := d.skippedNames(); len(skipped) > 0 {
@@ -114,7 +114,9 @@ func (d *directory) reportProblems() {
 	}
 
 	var problems []string
-	for _, p := range append(d.parseErrors(), ineffective...) { // loadFile has logged the parse errors
+	all := append(d.parseErrors(), ineffective...) // loadFile has logged the parse errors
+	for _, p := range all[:min(len(all), maxProblems)] {
+		p.File = filepath.Join(d.path, p.File)
 		problems = append(problems, p.String())
 	}
 	d.report(problems)

@@ -261,7 +261,7 @@ func TestParseErrors(t *testing.T) {
 watcher.yaml:5: import.maxVirtualIPs: want a number from 1 to 5000, got 0`},
 		{"import, pattern", "import:\n  clusters:\n    allow: [West, a.b]", `watcher.yaml:7: import.clusters.allow[0]: "West": wants lower-case letters, digits, '-', and '*' for any text
 watcher.yaml:7: import.clusters.allow[1]: "a.b": wants lower-case letters, digits, '-', and '*' for any text`},
-		{"import, star without quotes", "import: {clusters: {deny: [*]}}", "watcher.yaml:5: not YAML: a value starts with * or &: put it in quotes"},
+		{"import, star without quotes", "import: {clusters: {deny: [*]}}", "watcher.yaml:5: a value starts with * or &: put it in quotes"},
 		{"import of no cluster", "import:\n  clusters: {allow: []}", `watcher.yaml:6: import.clusters.allow: is empty: give patterns, or remove the field to accept every cluster`},
 		{"import, all patterns commented out", "import:\n  clusters:\n    allow:\n    # - east", `watcher.yaml:7: import.clusters.allow: is empty: give patterns, or remove the field to accept every cluster`},
 		{"import, owners of a list", "import:\n  owners: [east]", `watcher.yaml:6: import.owners: want fields, got a list`},
@@ -278,12 +278,12 @@ watcher.yaml:7: import.clusters.allow[1]: "a.b": wants lower-case letters, digit
 		{"forget too soon", "forget: 1m", `watcher.yaml:5: forget: want a duration from 10m0s to 8760h0m0s, got 1m0s`},
 		{"forget without a unit", "forget: 24", `watcher.yaml:5: forget: want a duration like 5s or 500ms, got "24"`},
 		{"empty file name", "state: \"\"", `watcher.yaml:5: state: "" is not a file name`},
-		{"not YAML", "network: [a", "watcher.yaml:5: not YAML: did not find expected ',' or ']'"},
+		{"not YAML", "network: [a", "watcher.yaml:4: did not find expected ',' or ']': check the syntax from this line on"},
 		{"not YAML, tab", "gossip:\n\tlisten: a", "watcher.yaml:6: tab in indentation: use spaces"},
 		{"not YAML, no-break space", "network:\u00a0a\nstate: b", "watcher.yaml:5: the line has a no-break space (U+00A0): use a regular space"},
 		{"Windows-1252", "network: a\n# f\xfcr", "watcher.yaml:6: invalid UTF-8: save the file as UTF-8"},
-		{"two documents", "---\ncluster: east", "watcher.yaml:5: a second document begins here: give one"},
-		{"two documents after an empty one", "---\n# nothing\n---\ncluster: east", "watcher.yaml:7: a second document begins here: give one"},
+		{"two documents", "---\ncluster: east", "watcher.yaml:6: a second document begins here: give one"},
+		{"two documents after an empty one", "---\n# nothing\n---\ncluster: east", "watcher.yaml:8: a second document begins here: give one"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			text := strings.Join(base, "\n") + "\n" + tt.text + "\n"
@@ -332,7 +332,6 @@ watcher.yaml:1: tls.ca: is missing: add ca: FILE
 watcher.yaml:3: cluster: "-": is not a lower-case DNS label (a-z, 0-9 and inner '-')
 watcher.yaml:4: unknown field "sorce": did you mean "source"?`},
 		{"empty context", "clusterset: prod\ncluster: west\ninsecure: true\nsource: {kubernetes: {context: \"\"}}", `watcher.yaml:4: source.kubernetes.context: "": is empty: give a value or remove the field`},
-		{"too long", strings.Repeat("# \n", maxFile/3+1), "watcher.yaml: is larger than 1048576 bytes: give the watcher's own file"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := Parse("watcher.yaml", []byte(tt.text))
@@ -346,11 +345,23 @@ func TestParseLimitsProblems(t *testing.T) {
 	require.Len(t, err, maxProblems)
 }
 
+func TestLoadReadsAnyText(t *testing.T) {
+	_, err := Load("/dev/zero")
+	require.ErrorContains(t, err, "/dev/zero: cannot be read: has more than 1 MiB")
+
+	file := filepath.Join(t.TempDir(), "watcher.yaml")
+	const text = "clusterset: a\ncluster: west\nservices: []\ninsecure: true\n"
+	require.NoError(t, os.WriteFile(file, []byte("\xfe\xff\x00"+strings.Join(strings.Split(text, ""), "\x00")), 0o600))
+	c, err := Load(file)
+	require.NoError(t, err)
+	require.Equal(t, "west", c.Cluster)
+}
+
 func TestLoadNamesTheFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "watcher.yaml")
 	_, err := Load(file)
-	require.EqualError(t, err, file+": cannot be read: no such file or directory: give a file with -c")
+	require.EqualError(t, err, file+": cannot be read: no such file or directory: give the watcher's own file with -c")
 	require.NoError(t, os.WriteFile(file, []byte(strings.Join(base, "\n")), 0o600))
 	c, err := Load(file)
 	require.NoError(t, err)

@@ -18,11 +18,11 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 const (
-	maxFile     = 1 << 20 // what a ConfigMap holds
 	maxItems    = 1000    // of any list or mapping; some have a lower limit of their own
 	maxProblems = 100     // a file with more is not a watcher.yaml
 	maxSize     = 1 << 30 // far above what a cluster can send
@@ -99,7 +99,7 @@ func (d *decoder) explain(path, format string, args ...any) string {
 
 func (d *decoder) addProblem(line int, text string) {
 	if len(d.problems) < maxProblems {
-		d.problems = append(d.problems, Problem{File: d.file, Line: line, Text: oneLine(text)})
+		d.problems = append(d.problems, Problem{File: d.file, Line: line, Text: finding.Printable(text)})
 	}
 }
 

@@ -1,21 +1,22 @@
 package config
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"reflect"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
+
+// MaxFileSize bounds watcher.yaml, chart values and invitations. It is what a ConfigMap holds.
+const MaxFileSize = 1 << 20
 
 // Load reads a file. Errors in it are returned as [Problems].
 func Load(file string) (*Config, error) {
@@ -26,21 +27,13 @@ func Load(file string) (*Config, error) {
 	return Parse(file, text)
 }
 
-// Read returns a file's text, cut off where it is too long for [Parse].
+// Read returns a file's text, for [Parse].
 func Read(file string) ([]byte, error) {
-	f, err := os.Open(file)
-	var text []byte
-	if err == nil {
-		defer f.Close()
-		text, err = io.ReadAll(io.LimitReader(f, maxFile+1))
+	text, err := textfile.ReadFile(file, MaxFileSize)
+	if cause, ok := errors.AsType[*os.PathError](err); ok {
+		return nil, Problems{{File: file, Text: fmt.Sprintf("cannot be read: %v: give the watcher's own file with -c", cause.Err)}}
 	}
-	if err != nil {
-		if path, ok := errors.AsType[*os.PathError](err); ok {
-			err = path.Err
-		}
-		return nil, Problems{{File: file, Text: fmt.Sprintf("cannot be read: %v: give a file with -c", err)}}
-	}
-	return text, nil
+	return text, err
 }
 
 // Parse reads the text of a file. Relative file names in it start at the file's
@@ -48,8 +41,7 @@ func Read(file string) ([]byte, error) {
 func Parse(file string, text []byte) (*Config, error) {
 	root, err := parseDocument(text)
 	if err != nil {
-		err.File = file
-		return nil, Problems{*err}
+		return nil, InFile(file, err)
 	}
 	d := &decoder{file: file, lines: map[string]int{}, broken: map[string]bool{}, secret: map[string]bool{}}
 	c := defaults()
@@ -69,60 +61,25 @@ func Parse(file string, text []byte) (*Config, error) {
 }
 
 // parseDocument returns the root of the file's only YAML document.
-func parseDocument(text []byte) (*yaml.Node, *Problem) {
-	if len(text) > maxFile {
-		return nil, &Problem{Text: fmt.Sprintf("is larger than %d bytes: give the watcher's own file", maxFile)}
+func parseDocument(text []byte) (*yaml.Node, *yamlfile.Error) {
+	documents, err := yamlfile.Parse(text)
+	if err != nil {
+		return nil, err
 	}
-	if line, problem := suggest.NotUTF8(text); line > 0 {
-		return nil, &Problem{Line: line, Text: problem}
+
+	documents = slices.DeleteFunc(documents, isNull) // files often end with "---"
+	switch len(documents) {
+	case 0:
+		return nil, &yamlfile.Error{Text: "is empty: give at least clusterset, cluster, source and tls"}
+	case 1:
+		return documents[0], nil
 	}
-	var doc, second yaml.Node
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	err := decoder.Decode(&doc)
-	if errors.Is(err, io.EOF) || err == nil && isNull(doc.Content[0]) {
-		return nil, &Problem{Text: "is empty: give at least clusterset, cluster, source and tls"}
-	}
-	for err == nil && (second.IsZero() || isNull(second.Content[0])) { // files often end with "---"
-		second = yaml.Node{}
-		err = decoder.Decode(&second)
-	}
-	switch {
-	case err == nil:
-		return nil, &Problem{Line: second.Line, Text: "a second document begins here: give one"}
-	case !errors.Is(err, io.EOF):
-		return nil, new(SyntaxProblem("", text, err))
-	}
-	return doc.Content[0], nil
+	return nil, &yamlfile.Error{Line: documents[1].Line, Text: "a second document begins here: give one"}
 }
 
-// SyntaxProblem locates an error of the YAML parser in a file's text.
-func SyntaxProblem(file string, text []byte, err error) Problem {
-	problem := parseYAMLError(err)
-	for _, line := range []int{problem.Line, problem.Line - 1} { // the parser may notice it one line later
-		if hint := suggest.Invisible(text, line); hint != "" && line > 0 {
-			return Problem{File: file, Line: line, Text: hint}
-		}
-	}
-	problem.File = file
-	return *problem
-}
-
-var (
-	yamlError = regexp.MustCompile(`^yaml: (?:line (\d+): )?(.*)`)
-	// parserError matches the errors whose lines the library counts from 0.
-	parserError = regexp.MustCompile("^(did not find expected (<|key|node content|'-' indicator|',' or)|found undefined tag handle|found duplicate|found incompatible)")
-)
-
-func parseYAMLError(err error) *Problem {
-	m := yamlError.FindStringSubmatch(oneLine(err.Error()))
-	if m == nil {
-		return &Problem{Text: oneLine("not YAML: " + err.Error())}
-	}
-	line, _ := strconv.Atoi(m[1])
-	if line == 0 || parserError.MatchString(m[2]) {
-		line++
-	}
-	return &Problem{Line: line, Text: "not YAML: " + suggest.YAMLError(m[2])}
+// InFile returns an error in the YAML of a file as [Problems].
+func InFile(file string, err *yamlfile.Error) error {
+	return Problems{{File: file, Line: err.Line, Text: err.Text}}
 }
 
 // Problem is one error in a file. Its text is one line.
@@ -143,11 +100,15 @@ func (p Problem) Error() string {
 // Problems are all errors of a file, in the order of its lines.
 type Problems []Problem
 
-// Error has one problem per line.
+// Error has one problem per line, and ends after 20.
 func (ps Problems) Error() string {
-	lines := make([]string, len(ps))
-	for i, p := range ps {
-		lines[i] = p.Error()
+	const shown = 20
+	var lines []string
+	for _, p := range ps[:min(len(ps), shown)] {
+		lines = append(lines, p.Error())
+	}
+	if len(ps) > shown {
+		lines = append(lines, ps[0].File+": has more problems: correct these first")
 	}
 	return strings.Join(lines, "\n")
 }
@@ -155,7 +116,8 @@ func (ps Problems) Error() string {
 // Problem returns an error about a field that only shows when the configuration
 // is used. The field is given by its path, as in "gossip.listen".
 func (c *Config) Problem(path, format string, args ...any) error {
-	return Problem{File: c.file, Line: c.lines[nearestPath(c.lines, path)], Text: oneLine(path + ": " + fmt.Sprintf(format, args...))}
+	text := finding.Printable(path + ": " + fmt.Sprintf(format, args...))
+	return Problem{File: c.file, Line: c.lines[nearestPath(c.lines, path)], Text: text}
 }
 
 // nearestPath returns the path of the innermost field in the file that is or
@@ -169,13 +131,3 @@ func nearestPath(lines map[string]int, path string) string {
 
 // parentPath returns the parent of a field or an item: a.b for a.b.c and a.b[1].
 func parentPath(path string) string { return path[:max(strings.LastIndexAny(path, ".["), 0)] }
-
-// oneLine removes line breaks that come from the file's text.
-func oneLine(s string) string {
-	return strings.Map(func(r rune) rune {
-		if strings.ContainsRune("\n\r\u0085\u2028\u2029", r) {
-			return ' '
-		}
-		return r
-	}, s)
-}

@@ -90,6 +90,19 @@ func TestRuleProblemsBlameTheVirtualService(t *testing.T) {
 	require.Contains(t, problems[1].Remedy, "fix the VirtualService")
 }
 
+func TestManifestProblemBlamesTheFile(t *testing.T) {
+	state := State{Troubles: map[string][]finding.Finding{
+		"shop/web":       {finding.New(finding.ExportProblem, "no such port")},
+		ManifestTroubles: {finding.New(finding.ExportProblem, "west/a.yaml:3: invalid UTF-8")},
+	}}
+	problems := check(state, (*findings).checkExports).Problems
+	require.Len(t, problems, 2)
+	require.Equal(t, "shop/web has a problem: no such port", problems[0].Text)
+	require.Equal(t, "a manifest has a problem: west/a.yaml:3: invalid UTF-8", problems[1].Text)
+	require.Contains(t, problems[1].Remedy, "last valid version")
+	require.NotContains(t, problems[1].Remedy, "Service")
+}
+
 func TestPublishProblemHidesNoRuleProblem(t *testing.T) {
 	state := State{Troubles: map[string][]finding.Finding{"VirtualService shop/web": {
 		finding.New(finding.NotPublished, "it cannot publish"), finding.New(finding.RuleInvalid, "rewrite is not supported"),

@@ -58,10 +58,19 @@ func (f *findings) checkManagedObjects() {
 	}
 }
 
-// checkExports reports exported Services with any other problem.
+// ManifestTroubles is the key of State.Troubles for the problems of manifest files.
+const ManifestTroubles = "a manifest"
+
+// checkExports reports exported Services with any other problem, and the files that they come from.
 func (f *findings) checkExports() {
 	if text := f.describeTroubles(false); text != "" {
 		f.add(finding.ExportProblem, f.Cluster, "fix the Service. The watcher's log lists all problems", "%s", text)
+	}
+
+	if all := f.state.Troubles[ManifestTroubles]; len(all) > 0 {
+		const remedy = "correct the file. Until then, the last valid version of its objects stays in use. " +
+			"`isthmus check --manifests DIR` lists all problems"
+		f.add(finding.ExportProblem, f.Cluster, remedy, "a manifest has a problem: %s", strings.Join(finding.Texts(all), "; "))
 	}
 }
 
@@ -81,7 +90,8 @@ func (f *findings) describeTroubles(ofRules bool) string {
 	troubles := map[string][]finding.Finding{}
 	for name, all := range f.state.Troubles {
 		all = slices.DeleteFunc(slices.Clone(all), hasOwnCheck)
-		if name != "" && len(all) > 0 && ofRules == slices.ContainsFunc(all, isAboutRule) {
+		isObject := name != "" && name != ManifestTroubles
+		if isObject && len(all) > 0 && ofRules == slices.ContainsFunc(all, isAboutRule) {
 			troubles[name] = all
 		}
 	}

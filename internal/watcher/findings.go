@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/status"
 )
 
 // findings keeps the problems and the harmless notes that the source reports about local objects, for `isthmus status`.
@@ -67,7 +68,7 @@ func toStatusEntry(update kube.Finding) (name string, found []finding.Finding) {
 	case "": // about the cluster's gateway sets or locality, which status expects under the empty name
 		return "", found
 	case "manifest":
-		return "a manifest", found
+		return status.ManifestTroubles, found
 	}
 
 	name = update.Kind + " " + update.Object.String()

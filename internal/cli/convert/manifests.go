@@ -2,6 +2,7 @@ package convert
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	k8syaml "sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // This file edits YAML. Only the document with the Service is written again, with its comments. All others stay byte for byte.
@@ -25,6 +27,7 @@ import (
 type manifests struct {
 	documents []*document
 	services  []*object
+	budget    yamlfile.Budget
 	// unreadable is the error of the first document that may be a Service, but could not be read.
 	unreadable error
 }
@@ -71,6 +74,10 @@ func (m *manifests) read(d *document) error {
 	if !bytes.Contains(d.text, []byte("Service")) {
 		return nil
 	}
+	if err := yamlfile.CheckTokens(d.text); err != nil {
+		return err
+	}
+
 	decoder := yaml.NewDecoder(bytes.NewReader(bytes.ReplaceAll(d.text, []byte("\r\n"), []byte("\n"))))
 	d.root = &yaml.Node{}
 	if err := decoder.Decode(d.root); errors.Is(err, io.EOF) {
@@ -81,6 +88,10 @@ func (m *manifests) read(d *document) error {
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) { // writing the first would lose it
 		return errors.New("another object follows it: put a line with only --- between them")
 	}
+	if err := cmp.Or(m.budget.Spend(d.root), yamlfile.FindRepeat(d.root.Content[0])); err != nil {
+		return err
+	}
+
 	keepValues(d.root)
 	nodes := d.root.Content
 	if kind := child(nodes[0], "kind"); kind != nil && strings.HasSuffix(kind.Value, "List") && child(nodes[0], "items") != nil {
@@ -115,6 +126,10 @@ func keepValues(node *yaml.Node) {
 }
 
 func decodeService(node *yaml.Node) (*corev1.Service, error) {
+	if err := yamlfile.CheckKeys(node, yamlfile.RefuseRepeats); err != nil {
+		return nil, err
+	}
+
 	var content any
 	if err := node.Decode(&content); err != nil {
 		return nil, err
@@ -173,7 +188,7 @@ func (m *manifests) explainMissing(name string) error {
 		return fmt.Errorf("no Service %s was found, and %w. Correct it. "+
 			"For a template, change its source by hand: see docs/failover.md#with-helm-or-git", name, m.unreadable)
 	case len(names) == 0:
-		return errors.New("the file has no Service: pass the one that does, in UTF-8")
+		return errors.New("the file has no Service: pass the one that does")
 	}
 	return fmt.Errorf("the file has no such Service: %s", suggest.Instead(name, names))
 }
@@ -221,10 +236,6 @@ func (d *document) withLineEnds(text []byte) []byte {
 
 // edit applies edits to the Service's document.
 func (o *object) edit(edits []edit) error {
-	var content any
-	if err := o.document.root.Decode(&content); err != nil { // which refuses cycles and excessive aliasing
-		return err
-	}
 	expandAliases(o.document.root)
 	for _, e := range edits {
 		if err := setField(o.node, e.path, e.value); err != nil {

@@ -26,6 +26,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // Invitation lets another administrator connect a cluster. It contains only that cluster's certificates. The first cluster that uses
@@ -108,10 +111,19 @@ func ReadInvitation(file string) (*Invitation, error) {
 	if strings.Contains(file, "tls.key") && strings.Contains(file, "secrets:") { // the error would repeat it
 		return nil, errors.New("--invitation: want the name of a file, got its content")
 	}
-	text, err := os.ReadFile(file)
+	text, err := textfile.ReadFile(file, config.MaxFileSize)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("--invitation: %w: name a file with the output of `isthmus invite`", err)
 	}
+
+	documents, yamlErr := yamlfile.Parse(text)
+	if len(documents) > 0 {
+		yamlErr = yamlfile.CheckKeys(documents[0], yamlfile.RefuseRepeats)
+	}
+	if yamlErr != nil {
+		return nil, fmt.Errorf("%w. If it is truncated, copy the complete output of `isthmus invite`", config.InFile(file, yamlErr))
+	}
+
 	i := &Invitation{}
 	if yaml.Unmarshal(text, i) != nil { // parsers quote their input, which has private keys
 		return nil, fmt.Errorf("%s is not an invitation, or is truncated: copy the complete output of `isthmus invite`", file)
@@ -141,9 +153,13 @@ func (i *Invitation) validate() error {
 			return errors.New("an entry of callers is not a CIDR")
 		}
 	}
+	errTruncated := errors.New("the invitation's certificates are truncated") // a parser's error may quote a Secret
+	if _, err := yamlfile.Parse([]byte(i.Secrets)); err != nil {
+		return errTruncated
+	}
 	secrets, err := kubeclient.DecodeObjects([]byte(i.Secrets))
 	if err != nil {
-		return errors.New("the invitation's certificates are truncated") // err may quote a Secret
+		return errTruncated
 	}
 	for _, role := range trust.Roles() {
 		id := trust.ID{Clusterset: i.Clusterset, Cluster: i.Cluster, Role: role}

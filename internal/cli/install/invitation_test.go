@@ -47,6 +47,13 @@ func TestInvitation(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, i, later)
 
+	_, err = ReadInvitation("/dev/zero")
+	require.ErrorContains(t, err, "has more than 1 MiB")
+	_, err = read(string(text) + string(text))
+	require.ErrorContains(t, err, "is already given in line")
+	_, err = read(string(text) + "x: &x [*x]\n")
+	require.ErrorContains(t, err, "nested deeper")
+
 	whole := strings.TrimSpace(string(text))
 	for end := 0; end < len(whole); end += 37 {
 		_, err := read(whole[:end])

@@ -28,6 +28,14 @@ func ReadFile(name string, limit int) ([]byte, error) {
 	return text, err
 }
 
+// ReadInput is ReadFile for the argument of a command, where "-" stands for the standard input.
+func ReadInput(name string, stdin io.Reader, limit int) ([]byte, error) {
+	if name == "-" {
+		return Read(stdin, limit)
+	}
+	return ReadFile(name, limit)
+}
+
 // Read returns a text of at most limit bytes as UTF-8. After a byte order mark, as Windows writes it, the input may be UTF-16.
 // Without one, its bytes stay as they are.
 func Read(r io.Reader, limit int) ([]byte, error) {

@@ -13,31 +13,20 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/santhosh-tekuri/jsonschema/v6/kind"
 	yamlnode "go.yaml.in/yaml/v3"
-	"sigs.k8s.io/yaml"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
 
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // Parse returns the chart values of a --values file, overridden by --expose. Text and expose may be empty. Errors in the file
 // are [config.Problems], with line, field and remedy.
 func Parse(file string, text []byte, expose string) (map[string]any, error) {
-	var document yamlnode.Node // for line numbers only: the values are decoded as Helm decodes them
-	nodeErr := yamlnode.Unmarshal(text, &document)
-	var decoded any
-	if err := yaml.Unmarshal(text, &decoded); err != nil {
-		return nil, config.Problems{config.SyntaxProblem(file, text, cmp.Or(nodeErr, err))}
-	}
-	values, isMap := decoded.(map[string]any)
-	if decoded == nil {
-		values = map[string]any{}
-	} else if !isMap {
-		got := describeValue(decoded)
-		if _, isText := decoded.(string); isText {
-			got = "text" // it may be a key or a password file
-		}
-		return nil, config.Problems{{File: file, Text: "want fields, got " + got}}
+	values, documents, yamlErr := decode(text)
+	if yamlErr != nil {
+		return nil, config.InFile(file, yamlErr)
 	}
 	if expose != "" {
 		known := []string{config.ExposeNone, config.ExposeTunnel, config.ExposeNodePort, config.ExposeLoadBalancer}
@@ -54,7 +43,7 @@ func Parse(file string, text []byte, expose string) (map[string]any, error) {
 	checked := withoutNulls(values)
 	Cluster.Delete(checked) // --context names the cluster
 	if invalid, ok := errors.AsType[*jsonschema.ValidationError](schema.Validate(checked)); ok {
-		r := valuesReport{file: file, document: &document, values: values, compiler: compiler}
+		r := valuesReport{file: file, documents: documents, values: values, compiler: compiler}
 		r.addError(invalid)
 		slices.SortFunc(r.problems, func(a, b config.Problem) int { return cmp.Or(a.Line-b.Line, cmp.Compare(a.Text, b.Text)) })
 		if len(r.problems) > 0 {
@@ -62,6 +51,33 @@ func Parse(file string, text []byte, expose string) (map[string]any, error) {
 		}
 	}
 	return values, nil
+}
+
+// decode returns the values as Helm reads them: later keys and documents override earlier ones. The nodes are for line numbers.
+func decode(text []byte) (map[string]any, []*yamlnode.Node, *yamlfile.Error) {
+	const maxDocuments = 100 // Helm copies all values for each
+	documents, yamlErr := yamlfile.Parse(text)
+	if yamlErr != nil {
+		return nil, nil, yamlErr
+	}
+	if len(documents) > maxDocuments {
+		return nil, nil, &yamlfile.Error{Text: fmt.Sprintf("has more than %d documents: merge them", maxDocuments)}
+	}
+
+	for _, n := range documents {
+		if n.Kind != yamlnode.MappingNode && n.Tag != "!!null" { // it may be a key or a password file
+			return nil, nil, &yamlfile.Error{Line: n.Line, Text: "want fields, got text or a list"}
+		}
+		if err := yamlfile.CheckKeys(n, yamlfile.LastWins); err != nil {
+			return nil, nil, err
+		}
+	}
+
+	values, err := loader.LoadValues(bytes.NewReader(text))
+	if err != nil {
+		return nil, nil, yamlfile.Explain(text, err)
+	}
+	return values, documents, nil
 }
 
 // compileSchema returns the chart's schema, and the compiler that resolves the URLs of its parts.
@@ -97,14 +113,19 @@ func withoutNulls(values map[string]any) map[string]any {
 
 // valuesReport translates violations of the chart's schema into the wording of watcher.yaml's errors.
 type valuesReport struct {
-	file     string
-	document *yamlnode.Node
-	values   map[string]any
-	compiler *jsonschema.Compiler
-	problems config.Problems
+	file      string
+	documents []*yamlnode.Node
+	values    map[string]any
+	compiler  *jsonschema.Compiler
+	problems  config.Problems
 }
 
 func (r *valuesReport) addError(e *jsonschema.ValidationError) {
+	const maxProblems = 100 // a file with more has no chart values
+	if len(r.problems) >= maxProblems {
+		return
+	}
+
 	path := e.InstanceLocation
 	field, value := r.lookup(path)
 	got := describeValue(value)
@@ -180,7 +201,12 @@ func (r *valuesReport) add(path []string, field, text string) {
 	if field != "" {
 		text = field + ": " + text
 	}
-	r.problems = append(r.problems, config.Problem{File: r.file, Line: lineOf(r.document, path), Text: strings.ReplaceAll(text, "\n", " ")})
+
+	line := 0
+	for _, document := range r.documents {
+		line = cmp.Or(lineOf(document, path), line)
+	}
+	r.problems = append(r.problems, config.Problem{File: r.file, Line: line, Text: strings.ReplaceAll(text, "\n", " ")})
 }
 
 // lookup returns the value at a path, and its name as in gateways[0].port.
@@ -205,8 +231,6 @@ func lineOf(n *yamlnode.Node, path []string) (line int) {
 	}
 	for i, child := range n.Content {
 		switch {
-		case n.Kind == yamlnode.DocumentNode:
-			return lineOf(child, path)
 		case n.Kind == yamlnode.SequenceNode && strconv.Itoa(i) == path[0]:
 			return cmp.Or(lineOf(child, path[1:]), child.Line)
 		case n.Kind == yamlnode.MappingNode && i%2 == 0 && child.Value == path[0]:

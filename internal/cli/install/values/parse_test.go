@@ -3,6 +3,7 @@ package values
 import (
 	"bytes"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,14 +25,28 @@ func TestParseValuesErrors(t *testing.T) {
 		{"empty string", "image: {repository: ''}", "", "v.yaml:1: image.repository: is empty: give a value or remove the field"},
 		{"behind an alias", "agent: &a {replica: 1}\ntunnel: *a", "", `v.yaml:2: tunnel: unknown field "replica": did you mean "replicas"?`},
 		{"all errors by line", "tunnel: 1\nimage: 2", "", "v.yaml:1: tunnel: want fields, got 1\nv.yaml:2: image: want fields, got 2"},
-		{"not a mapping", "- a", "", "v.yaml: want fields, got a list"},
-		{"syntax", "mcs: true\na: b: c", "", "v.yaml:2: not YAML: mapping values are not allowed"},
+		{"not a mapping", "- a", "", "v.yaml:1: want fields, got text or a list"},
+		{"syntax", "mcs: true\na: b: c", "", "v.yaml:2: mapping values are not allowed"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := Parse("v.yaml", []byte(tt.text), tt.expose)
 			require.ErrorContains(t, err, tt.want)
 			require.NotContains(t, err.Error(), "oneOf")
 		})
+	}
+}
+
+func TestParseValuesBounds(t *testing.T) {
+	for text, want := range map[string]string{
+		strings.Repeat("mcs: true\n", 2001):                       "v.yaml:1: a mapping has more than 2000 keys",
+		strings.Repeat("mcs: true\n---\n", 101):                   "v.yaml: has more than 100 documents",
+		"a: &a [*a]":                                              "v.yaml:1: nested deeper than 100 levels",
+		"mcs: true\n---\nmsc: true":                               `v.yaml:3: unknown field "msc"`,
+		"gateways: [" + strings.Repeat("{other: 1}, ", 500) + "]": "v.yaml: has more problems",
+	} {
+		_, err := Parse("v.yaml", []byte(text), "")
+		require.ErrorContains(t, err, want)
+		require.LessOrEqual(t, strings.Count(err.Error(), "\n"), 20)
 	}
 }
 
@@ -44,6 +59,9 @@ func TestParseValues(t *testing.T) {
 		{"only comments", "# later\n", "none", map[string]any{"expose": "none"}},
 		{"the flag overrides the file", "expose: Invalid", "tunnel", map[string]any{"expose": "tunnel"}},
 		{"null is kept for Helm", "security: null\nimage: {tag: }", "", map[string]any{"security": nil, "image": map[string]any{"tag": nil}}},
+		{"the last key wins, as in Helm", "mcs: false\nmcs: true", "", map[string]any{"mcs": true}},
+		{"documents are merged, as in Helm", "image: {tag: a}\nmcs: false\n---\nmcs: true\n---\n", "",
+			map[string]any{"mcs": true, "image": map[string]any{"tag": "a"}}},
 		{"YAML 1.1, as in Helm", "mcs: yes", "", map[string]any{"mcs": true}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
