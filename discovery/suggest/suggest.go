@@ -5,6 +5,8 @@ package suggest
 import (
 	"fmt"
 	"strings"
+
+	"github.com/hbollon/go-edlib"
 )
 
 // maxNameLength bounds the names that are compared, because distances are quadratic in length. No field name is half as long.
@@ -48,7 +50,7 @@ const (
 
 // matchName compares an unknown name, in lowercase, with a known one.
 func matchName(unknown, known string) match {
-	edits := distance(unknown, strings.ToLower(known))
+	edits := edlib.LevenshteinDistance(unknown, strings.ToLower(known))
 	// The known name keeps its case here, so the common prefix cannot include one of its capitals.
 	isPrefix := strings.HasPrefix(known, unknown) || strings.HasPrefix(unknown, known)
 	switch {
@@ -64,41 +66,7 @@ func matchName(unknown, known string) match {
 	return noMatch
 }
 
-// IsSlip reports whether one name is a typo of the other: they differ by one edit, or by two neighbouring bytes that are swapped.
+// IsSlip reports whether one name is a typo of the other: they differ by one edit, or by two neighbouring letters that are swapped.
 func IsSlip(a, b string) bool {
-	if a == b || len(a) > maxNameLength || len(b) > maxNameLength {
-		return false
-	}
-
-	for i := 1; i < len(a); i++ {
-		swapped := a[:i-1] + a[i:i+1] + a[i-1:i] + a[i+1:]
-		if swapped == b {
-			return true
-		}
-	}
-	return distance(a, b) == 1
-}
-
-// distance returns how many bytes must be inserted, deleted or replaced to make b of a (Levenshtein).
-func distance(a, b string) int {
-	// After i rounds, row[j] is the distance between a[:i] and b[:j].
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-
-	for i := range len(a) {
-		diagonal := row[0] // the previous round's row[j]
-		row[0] = i + 1
-		for j := range len(b) {
-			// The three ways to the new row[j+1]: keep or replace a[i], insert b[j], or delete a[i].
-			cost := diagonal
-			if a[i] != b[j] {
-				cost++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(cost, row[j]+1, diagonal+1)
-		}
-	}
-	return row[len(b)]
+	return max(len(a), len(b)) <= maxNameLength && edlib.OSADamerauLevenshteinDistance(a, b) == 1
 }

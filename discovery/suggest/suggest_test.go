@@ -33,8 +33,8 @@ func TestInstead(t *testing.T) {
 	require.Equal(t, "want one of host, port", Instead("weight", []string{"host", "port"}))
 }
 
-func TestDistance(t *testing.T) {
-	require.Equal(t, 3, distance("kitten", "sitting"))
-	require.Equal(t, 4, distance("", "port"))
-	require.Equal(t, 0, distance("port", "port"))
+func TestIsSlip(t *testing.T) {
+	for typo, want := range map[string]bool{"prot": true, "por": true, "ports": true, "part": true, "port": false, "optr": false} {
+		require.Equal(t, want, IsSlip(typo, "port"), typo)
+	}
 }
