@@ -54,7 +54,11 @@ func (in *serviceState) readEndpoints(r *report) (endpoints []endpoint, hasTermi
 				continue
 			}
 
-			// The API defines only the first address, and kube-proxy ignores the others. So only that one is exported.
+			// The API defines only the first address, and kube-proxy ignores the others.
+			if len(e.Addresses) > 1 {
+				r.problem("endpoint %.80q has several addresses, and only the first is exported: write one endpoint for each address",
+					subject(e.Addresses[0]))
+			}
 			addr, err := netip.ParseAddr(e.Addresses[0])
 			if err != nil || !isUnicast(addr) {
 				r.problem("endpoint address %.80q is not a unicast address", subject(e.Addresses[0]))
