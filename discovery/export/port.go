@@ -73,8 +73,8 @@ func (in *serviceState) readPort(kind discovery.Kind, p *corev1.ServicePort, r *
 		number = mostCommon(in.targetPorts(p), servicePort, cmp.Compare)
 	}
 	if kind == discovery.KindExternal && number != servicePort {
-		r.problem("port %d: its endpoints listen on %d, and ports are not translated without a cluster IP: set port: %[2]d",
-			p.Port, number)
+		r.problems.add(finding.New(finding.NoClusterIP,
+			"port %d: its endpoints listen on %d, and ports are not translated without a cluster IP: set port: %[2]d", p.Port, number))
 	}
 
 	out := port{

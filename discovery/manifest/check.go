@@ -47,11 +47,8 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	}
 
 	notes := d.ineffectiveImportNotes()
-	if isForKubernetes := !isForWatcher && d.isUnapplied(); isForKubernetes {
-		lacksSlices := run.aboutObjects.problems.drop(finding.NoEndpointSlice) // Kubernetes will add them
-		if watcherReportsMore := lacksSlices || len(notes) > 0; watcherReportsMore {
-			notes = []Problem{{Text: unappliedNote}}
-		}
+	if !isForWatcher {
+		notes = d.acceptUnapplied(run.aboutObjects.problems, notes)
 	}
 	return d.buildReport(run, c.Settings, notes), nil
 }

@@ -234,3 +234,39 @@ func TestCheckManifestsFromGit(t *testing.T) {
 		})
 	}
 }
+
+func TestCheckManifestsWithHandwrittenSlice(t *testing.T) {
+	const manifests = `{apiVersion: v1, kind: Service, spec: {ports: [{name: https, port: 443, targetPort: 8443}]},
+  metadata: {name: db, namespace: shop, annotations: {isthmus.dev/export: "true"}}}
+---
+{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: db, namespace: shop, labels: {kubernetes.io/service-name: db}},
+  addressType: IPv4, ports: [{name: https, port: 8443}], endpoints: [{addresses: [192.0.2.1]}]}`
+	const withSelector = manifests + `
+---
+{apiVersion: v1, kind: Service, spec: {selector: {app: a}, ports: [{port: 80}]},
+  metadata: {name: a, namespace: shop, annotations: {isthmus.dev/export: "true"}}}`
+	pinned := strings.Replace(withSelector, "spec: {", "spec: {clusterIP: 10.96.0.2, ", 1)
+
+	for name, tt := range map[string]struct{ text, want string }{
+		"a target port":           {manifests, ""},
+		"beside a selector":       {withSelector, ""},
+		"with its own cluster IP": {pinned, ""},
+		"another port name":       {strings.Replace(pinned, "name: https", "name: tls", 1), "port 443 has no backend"},
+		"a complete directory":    {strings.Replace(withSelector, "selector:", "clusterIP: 10.96.0.2, selector:", 1), "set port: 8443"},
+		"several addresses":       {strings.Replace(manifests, "192.0.2.1", "192.0.2.1, 192.0.2.2", 1), "only the first is exported"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), []byte(tt.text), 0o600))
+
+			var out strings.Builder
+			err := CheckManifests(dir, &out)
+			if tt.want != "" {
+				require.ErrorContains(t, err, tt.want)
+				return
+			}
+			require.NoError(t, err)
+			require.Contains(t, out.String(), "checked as manifests for Kubernetes")
+		})
+	}
+}

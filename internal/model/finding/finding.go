@@ -31,6 +31,7 @@ const (
 	ExportProblem      Code = "ExportProblem"      // any finding about an exported object that has no code of its own
 	HealthCheckInvalid Code = "HealthCheckInvalid" // its endpoints cannot be checked
 	NamespaceIsolation Code = "NamespaceIsolation" // security.isolateNamespaces would restrict it
+	NoClusterIP        Code = "NoClusterIP"        // it maps a port, and lacks the cluster IP that would translate it
 	NoEndpointSlice    Code = "NoEndpointSlice"    // it lacks an EndpointSlice, or a port in one
 	NoEndpoint         Code = "NoEndpoint"         // it has no endpoints
 	NoGateway          Code = "NoGateway"          // remote clusters have no path to it
