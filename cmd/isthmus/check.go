@@ -26,9 +26,10 @@ line, and the exit code is 1 if there is any. Warnings do not affect it: they ar
 routing rules that will have no effect, a cache that defeats the weights, autopath, a zone
 written as *.global, and a zone that its server block never receives.
 
-A Corefile fails if "isthmus dns" would refuse it, with port 53 as the default. Whether
-its addresses exist and are free is not checked. With both -c and --conf, it also warns if
-the agent has another cluster's certificate, or no address on which that watcher listens.
+A Corefile fails if "isthmus dns" would refuse it, with port 53 as the default. Not checked
+are its addresses, access to the API server, and the file of "loadbalance weighted".
+With both -c and --conf, it also warns if the agent has another cluster's certificate,
+or no address on which that watcher listens.
 
 For manifests, it reports what a watcher would log, which files it read or skipped,
 which exports are encrypted, and which hosts are published or exceed a limit. With -c it

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,6 +16,7 @@ import (
 	"github.com/coredns/coredns/core/dnsserver"
 
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 const (
@@ -44,20 +43,13 @@ func (e *CorefileError) Error() string {
 
 // stdin is the standard input, which can be read only once. The check, the start
 // and each reload use the same text.
-var stdin = sync.OnceValues(func() ([]byte, error) { return readBounded(os.Stdin) })
-
-func readBounded(r io.Reader) ([]byte, error) { return io.ReadAll(io.LimitReader(r, maxCorefile+1)) }
+var stdin = sync.OnceValues(func() ([]byte, error) { return textfile.Read(os.Stdin, maxCorefile) })
 
 func readText(file string) ([]byte, error) {
 	if file == "stdin" {
 		return stdin()
 	}
-	f, err := os.Open(filepath.Clean(file))
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return readBounded(f)
+	return textfile.ReadFile(file, maxCorefile)
 }
 
 // readCorefile loads a Corefile; "stdin" is the standard input, as with CoreDNS.
@@ -70,10 +62,9 @@ func readCorefile(file string) (caddy.CaddyfileInput, error) {
 	if err != nil {
 		return input, &CorefileError{File: file, Text: fmt.Sprintf("cannot be read: %v: give a Corefile with --conf", err)}
 	}
-	if len(text) > maxCorefile {
-		return input, &CorefileError{File: file, Text: fmt.Sprintf("is larger than %d bytes: give a Corefile with --conf", maxCorefile)}
-	}
-	input.Contents = text
+
+	// CoreDNS ignores CR, so a comment that ends with one would swallow the next line.
+	input.Contents = []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text)))
 	return input, nil
 }
 
@@ -85,8 +76,8 @@ func parseCorefile(file string) (caddy.Input, []caddyfile.ServerBlock, error) {
 		return nil, nil, err
 	}
 	list, err := caddyfile.Parse(input.Path(), bytes.NewReader(input.Body()), dnsserver.Directives)
-	if problem := describeEncoding(input.Body()); problem != "" && (err != nil || len(list) == 0) {
-		return nil, nil, &CorefileError{File: input.Path(), Text: problem}
+	if err != nil && bytes.ContainsAny(input.Body(), "\x00\x1b") { // CoreDNS's own error would be about another token
+		return nil, nil, &CorefileError{File: file, Text: "has NUL bytes or terminal color codes: save it as plain text in UTF-8"}
 	}
 	if err != nil {
 		return nil, nil, locateError(input, err)
@@ -95,17 +86,6 @@ func parseCorefile(file string) (caddy.Input, []caddyfile.ServerBlock, error) {
 		return nil, nil, &CorefileError{File: input.Path(), Text: "has no server block: add one, as in global:53 { isthmus }"}
 	}
 	return input, list, nil
-}
-
-// describeEncoding returns "" unless a text was saved in a form that CoreDNS misreads. Its own error would be about a token.
-func describeEncoding(text []byte) string {
-	switch {
-	case bytes.HasPrefix(text, []byte("\xff\xfe")) || bytes.HasPrefix(text, []byte("\xfe\xff")):
-		return "is encoded as UTF-16: save it as UTF-8"
-	case bytes.Contains(text, []byte("\r")) && !bytes.Contains(text, []byte("\n")):
-		return "has only CR as line endings: save it with LF or CRLF"
-	}
-	return ""
 }
 
 // Check parses a Corefile and sets up its plugins. It starts none and opens no port. Unlike [CheckAnywhere], it does not

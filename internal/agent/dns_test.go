@@ -227,8 +227,9 @@ func TestCorefileErrors(t *testing.T) {
 		{"argument", ".:0 {\n  errors\n  health a b\n}", "Corefile:3: plugin health: Wrong argument count or unexpected line ending after 'b'"},
 		{"error without a line", ".:0 {\n  errors\n  reload 1s\n}", "Corefile: plugin/reload: interval value must be greater or equal to 2s"},
 		{"empty", "# nothing\n", "Corefile: has no server block: add one, as in global:53 { isthmus }"},
-		{"CR after a comment", "# a\r.:0 {\r whoami\r}\r", "Corefile: has only CR as line endings: save it with LF or CRLF"},
-		{"UTF-16", "\xff\xfe.\x00 \x00{\x00\n\x00}\x00", "Corefile: is encoded as UTF-16: save it as UTF-8"},
+		{"CR after a comment", "# a\r.:0 {\r\n x\r}\r", `Corefile:3: unknown plugin "x": isthmus dns --plugins lists all`},
+		{"colors", "\x1b[32m# a\n.:0 {\n}", "Corefile: has NUL bytes or terminal color codes: save it as plain text in UTF-8"},
+		{"UTF-16", "\xff\xfe.\x00 \x00{\x00\n\x00x\x00\n\x00}\x00", `Corefile:2: unknown plugin "x": isthmus dns --plugins lists all`},
 		{"port in use", ".:" + busyPort + " {\n  bind 127.0.0.1\n  whoami\n}", "Corefile: address 127.0.0.1:" + busyPort + " is in use: stop the process that listens there, or use another port"},
 		{"address of another machine", ".:10053 {\n  bind 192.0.2.77\n}", "Corefile: Listen: listen tcp 192.0.2.77:10053: bind: cannot assign requested address"},
 	} {

@@ -90,3 +90,30 @@ func TestCheckBindsNoPort(t *testing.T) {
 func TestCheckLeavesTheDefaultPortToRun(t *testing.T) {
 	require.NoError(t, Check(corefile(t, "a:53 {\n whoami\n}\na {\n whoami\n}\n")))
 }
+
+func TestCheckKubernetesOutsideItsPod(t *testing.T) {
+	t.Setenv("KUBERNETES_SERVICE_HOST", "")
+
+	var out strings.Builder
+	require.NoError(t, CheckAnywhere("../../deploy/overlays/main-dns/Corefile", &out))
+	require.Contains(t, out.String(), "kubernetes: access to the API server is not checked")
+
+	for name, tt := range map[string]struct{ plugins, want string }{
+		"no block":            {"kubernetes\n k8s_external\n autopath @kubernetes", ""},
+		"a comment":           {"kubernetes cluster.local # {", ""},
+		"CRLF":                {"kubernetes cluster.local {\r\n pods verified\r\n }\r", ""},
+		"a variable":          {"kubernetes a {$UNSET_ZONE} { # b\n }", ""},
+		"an invalid property": {"kubernetes {\n ttl 9999\n }", "Corefile:3: plugin kubernetes: ttl must be in range"},
+		"a later plugin":      {"kubernetes cluster.local\n whoami x", "Corefile:3: plugin whoami"},
+		"its own kubeconfig":  {"kubernetes {\n kubeconfig missing\n }", "missing: no such file"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			err := CheckAnywhere(corefile(t, ".:0 {\n "+tt.plugins+"\n}\n"), io.Discard)
+			if tt.want == "" {
+				require.NoError(t, err)
+				return
+			}
+			require.ErrorContains(t, err, tt.want)
+		})
+	}
+}
