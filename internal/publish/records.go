@@ -3,17 +3,23 @@ package publish
 import (
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math"
 	"slices"
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 const (
-	// maxRecords bounds what $GENERATE makes of a short text.
-	maxRecords = 10_000
+	// maxRecords is for one zone, and maxZoneFile has ample bytes for that many.
+	maxRecords  = 10_000
+	maxZoneFile = 4 << 20
+	// maxRecordBytes bounds what $GENERATE makes of short texts, in all zones. It fits 200,000 addresses.
+	maxRecordBytes = 8 << 20
 	// staticTTL is that of records that have none.
 	staticTTL = 3600
 	// maxWireName is in bytes (RFC 1035 section 2.3.4).
@@ -26,14 +32,26 @@ var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 // Records are the static records of a zone by their owner, which is in lower case and has no final dot.
 type Records map[string][]dns.RR
 
-// ParseRecords reads a zone file. It leaves out the NS records of the apex, which come from [Zone.NameServers].
-func ParseRecords(zone, text string) (Records, error) {
-	if strings.Contains(text, "\x00") {
-		return nil, errors.New("has a NUL byte, as text in UTF-16 does: save it as UTF-8")
-	}
-	text = lineEnds.Replace(strings.TrimPrefix(text, "\ufeff")) + "\n"
+// Budget limits the records of all zones of a watcher.yaml or a Corefile. Its zero value is unused.
+type Budget struct{ usedBytes int }
 
-	all, err := parseZone(zone, text)
+// ParseRecords is [Budget.ReadRecords] for a single zone.
+func ParseRecords(zone, text string) (Records, error) {
+	return new(Budget).ReadRecords(zone, strings.NewReader(text))
+}
+
+// ReadRecords reads a zone file. It leaves out the NS records of the apex, which come from [Zone.NameServers].
+func (b *Budget) ReadRecords(zone string, file io.Reader) (Records, error) {
+	data, err := textfile.Read(file, maxZoneFile)
+	if err != nil {
+		return nil, err
+	}
+	text := lineEnds.Replace(string(data)) + "\n"
+	if strings.ContainsAny(text, "\x00\x1b") { // the parser would take them into a name or a text
+		return nil, errors.New("has NUL bytes or terminal color codes: save it as plain text in UTF-8")
+	}
+
+	all, err := b.parseZone(zone, text)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +62,7 @@ func ParseRecords(zone, text string) (Records, error) {
 	// Without $TTL, a record inherits the last TTL (RFC 1035 section 5.1). In BIND and Knot, it does not if the SOA record has none.
 	// Only the directive tells the parser so, and it would shift the line numbers of errors.
 	if beginsWithSOAWithoutTTL(zone, text) {
-		return parseZone(zone, fmt.Sprintf("$TTL %d\n%s", staticTTL, text))
+		return new(Budget).parseZone(zone, fmt.Sprintf("$TTL %d\n%s", staticTTL, text)) // b has counted these records
 	}
 	return all, nil
 }
@@ -58,7 +76,7 @@ func beginsWithSOAWithoutTTL(zone, text string) bool {
 	return ok && first.Header().Rrtype == dns.TypeSOA && first.Header().Ttl == noTTL
 }
 
-func parseZone(zone, text string) (Records, error) {
+func (b *Budget) parseZone(zone, text string) (Records, error) {
 	parser := dns.NewZoneParser(strings.NewReader(text), zone+".", "") // it opens no file unless told to
 	parser.SetDefaultTTL(staticTTL)
 
@@ -71,10 +89,17 @@ func parseZone(zone, text string) (Records, error) {
 		if err := all.Add(zone, rr); err != nil {
 			return nil, fmt.Errorf("%s record of %.80s %w", dns.Type(rr.Header().Rrtype), rr.Header().Name, err)
 		}
+
+		// Add compares a record with all others of its name, so each of these costs a byte too, or more for a long record.
+		size, others := dns.Len(rr), len(all[strings.TrimSuffix(rr.Header().Name, ".")])
+		b.usedBytes += size + others*max(1, size/32)
+		if b.usedBytes > maxRecordBytes {
+			return nil, fmt.Errorf("exceeds %d MiB of records in all zones, or has too many of one name: remove some", maxRecordBytes>>20)
+		}
 	}
 
 	if err := parser.Err(); err != nil {
-		return nil, explainSyntax(err)
+		return nil, explainSyntax(err, text)
 	}
 	return all, nil
 }
@@ -108,16 +133,17 @@ func isGlue(rr dns.RR) bool {
 }
 
 // explainSyntax adds the remedy to an error of the parser, which has only its text to tell the causes apart.
-func explainSyntax(err error) error {
+func explainSyntax(err error, text string) error {
 	cause := strings.TrimPrefix(err.Error(), "dns: ")
 	remedy := "write one record a line, like `www 300 CNAME shop`"
 	switch {
-	case strings.Contains(cause, `\u00a0`):
-		remedy = "replace the no-break spaces with plain ones"
 	case strings.HasPrefix(cause, "not a TTL"): // such as a provider's ALIAS
 		remedy = "write a TTL or a standard record type there, like `www 300 CNAME shop`"
 	case strings.Contains(cause, "$INCLUDE"):
 		remedy = "replace that line with the records of the file, or flatten the zone with `named-compilezone -o - ZONE FILE`"
+	}
+	if strings.Contains(text, "\u00a0") { // the parser often stops at a later word
+		remedy = "replace the no-break spaces with plain ones, or " + remedy
 	}
 	return fmt.Errorf("%.200s: %s", cause, remedy)
 }
@@ -135,6 +161,9 @@ func respell(name string) string {
 // Add adds a record, which it then owns. The error follows the name of the record.
 func (all Records) Add(zone string, rr dns.RR) error {
 	h := rr.Header()
+	if strings.Contains(h.Name, "\u00a0") { // it has joined the name with the TTL or the class
+		return errors.New("has a no-break space in its name: replace it with a plain one")
+	}
 	h.Name = strings.ToLower(respell(h.Name))
 	if alias, isAlias := rr.(*dns.CNAME); isAlias {
 		alias.Target = respell(alias.Target)

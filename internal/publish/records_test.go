@@ -27,9 +27,12 @@ func TestParseRecordsLineEnds(t *testing.T) {
 
 func TestParseRecordsRemedies(t *testing.T) {
 	for text, want := range map[string]string{
-		";\x00 \x00x\x00\n\x00":    "save it as UTF-8",
-		"www\u00a0CNAME\u00a0shop": "replace the no-break spaces",
-		"@ ALIAS lb.example.net.":  `"ALIAS" at line: 1:8: write a TTL or a standard record type`,
+		";\x00 \x00x\x00\n\x00":      "save it as plain text in UTF-8",
+		"\x1b[32ma TXT x":            "terminal color codes",
+		"www\u00a060 CNAME shop":     "has a no-break space in its name",
+		"@\u00a0SOA a b (1 2 3 4 5)": "replace the no-break spaces",
+		"www\u00a0CNAME\u00a0shop":   "replace the no-break spaces",
+		"@ ALIAS lb.example.net.":    `"ALIAS" at line: 1:8: write a TTL or a standard record type`,
 	} {
 		_, err := publish.ParseRecords("example", text)
 		require.ErrorContains(t, err, want)
@@ -97,5 +100,40 @@ func TestParseRecordsRequiresGlue(t *testing.T) {
 	} {
 		_, err := publish.ParseRecords("example", text)
 		require.NoError(t, err, text)
+	}
+}
+
+func TestParseRecordsEncodings(t *testing.T) {
+	for name, text := range map[string]string{
+		"joined files": "\ufeffa TXT x\n\ufeffa TXT y",
+		"UTF-16":       "\xff\xfe" + strings.Join(strings.Split("a TXT x\r\na TXT y", ""), "\x00") + "\x00",
+	} {
+		records, err := publish.ParseRecords("example", text)
+		require.NoError(t, err, name)
+		require.Len(t, records["a.example"], 2, name)
+	}
+}
+
+func TestZonesShareOneBudget(t *testing.T) {
+	// Each of these has 5 MB. An SOA record without a TTL has the text parsed twice, which must not count twice.
+	large := "@ SOA ns ops 1 2 3 4 5\n$GENERATE 1-1000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 20)
+
+	c := publish.Config{}
+	for _, name := range []string{"a.example", "b.example"} {
+		require.Empty(t, c.Validate())
+		c.Zones = append(c.Zones, publish.Zone{Name: name, NameServers: []string{"ns.example"}, Records: large})
+	}
+	errs := c.Validate()
+	require.Len(t, errs, 1)
+	require.ErrorContains(t, errs[0], "publish.zones[1].records: exceeds 8 MiB of records in all zones")
+}
+
+func TestParseRecordsLimitsOneName(t *testing.T) {
+	_, err := publish.ParseRecords("example", "$GENERATE 1-4000 h TXT t$")
+	require.NoError(t, err)
+
+	for _, text := range []string{"$GENERATE 1-4200 h TXT t$", "$GENERATE 1-1000 h TXT $" + strings.Repeat(" a", 500)} {
+		_, err = publish.ParseRecords("example", text)
+		require.ErrorContains(t, err, "too many of one name")
 	}
 }

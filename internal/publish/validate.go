@@ -35,7 +35,10 @@ type FieldError struct {
 // Error implements error.
 func (e FieldError) Error() string { return e.Path + ": " + e.Text }
 
-type validator struct{ errs []FieldError }
+type validator struct {
+	errs   []FieldError
+	budget Budget
+}
 
 func (v *validator) invalid(path, format string, args ...any) {
 	v.errs = append(v.errs, FieldError{path, fmt.Sprintf(format, args...)})
@@ -87,7 +90,7 @@ func (v *validator) checkZone(path string, z *Zone) {
 		v.checkRule(fmt.Sprintf("%s.hosts[%d]", path, i), z, i)
 	}
 	v.checkCIDRs(path+".addressOverrides", z.AddressOverrides)
-	records, err := ParseRecords(z.Name, z.Records)
+	records, err := v.budget.ReadRecords(z.Name, strings.NewReader(z.Records))
 	if err != nil {
 		v.invalid(path+".records", "%v", err)
 		return

@@ -115,7 +115,7 @@ func parse(c *caddy.Controller) (*stanza, error) {
 
 	err := s.finish()
 	if err == nil && seen["published"] {
-		err = s.finishPublished(seen)
+		err = s.finishPublished(c, seen)
 	}
 	if err != nil {
 		return nil, c.Errf("%v", err)

@@ -3,9 +3,10 @@ package isthmus
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
+
+	"github.com/coredns/caddy"
 
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
@@ -13,11 +14,11 @@ import (
 // With the property `published [ZONEFILE]`, a stanza is a public name server for the host names of Ingresses and the
 // like. This file completes the parsing of such a stanza, and published.go serves it.
 
-// maxZoneFile limits a zone file's bytes. It is ample for the 10,000 records that a zone may have.
-const maxZoneFile = 4 << 20
+// recordBudgetKey stores the publish.Budget that the stanzas of a Corefile share. Each reload has a new storage.
+type recordBudgetKey struct{}
 
 // finishPublished validates a stanza with `published`, and reads its zone file. seen has the stanza's properties.
-func (s *stanza) finishPublished(seen map[string]bool) error {
+func (s *stanza) finishPublished(c *caddy.Controller, seen map[string]bool) error {
 	for _, name := range []string{"fallthrough", "mcs", "ttl", "locality"} {
 		if seen[name] {
 			return fmt.Errorf("%s has no effect with published, whose zones are set by publish in watcher.yaml: remove it", name)
@@ -35,28 +36,22 @@ func (s *stanza) finishPublished(seen map[string]bool) error {
 	if len(s.origins) != 1 || s.origins[0] == "." {
 		return errors.New("published with a zone file needs exactly one zone: name it in the server block")
 	}
-	return s.readZoneFile()
+	return s.readZoneFile(c)
 }
 
 // readZoneFile reads the static records of the stanza's only zone.
-func (s *stanza) readZoneFile() error {
+func (s *stanza) readZoneFile(c *caddy.Controller) error {
 	f, err := os.Open(s.zoneFile)
 	if err != nil {
 		return fmt.Errorf("published: %w: specify a readable zone file", err)
 	}
 	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, maxZoneFile+1))
+	budget, _ := c.Get(recordBudgetKey{}).(publish.Budget)
+	s.records, err = budget.ReadRecords(strings.TrimSuffix(s.origins[0], "."), f)
 	if err != nil {
 		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
 	}
-	if len(text) > maxZoneFile {
-		return fmt.Errorf("published: %s: is larger than %d MiB", s.zoneFile, maxZoneFile>>20)
-	}
-
-	s.records, err = publish.ParseRecords(strings.TrimSuffix(s.origins[0], "."), string(text))
-	if err != nil {
-		return fmt.Errorf("published: %s: %w", s.zoneFile, err)
-	}
+	c.Set(recordBudgetKey{}, budget)
 	return nil
 }

@@ -134,3 +134,14 @@ func TestParseErrors(t *testing.T) {
 		})
 	}
 }
+
+func TestZoneFilesShareOneBudget(t *testing.T) {
+	t.Chdir(t.TempDir())
+	fiveMB := "$GENERATE 1-1000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 20)
+	require.NoError(t, os.WriteFile("zone", []byte(fiveMB), 0o600))
+
+	const block = ".example:0 {\n isthmus {\n watcher a\n insecure\n clusterset prod\n published zone\n }\n}\n"
+	validate := func(text string) error { return caddy.ValidateAndExecuteDirectives(corefile(text), nil, true) }
+	require.ErrorContains(t, validate("a"+block+"b"+block), "exceeds 8 MiB of records in all zones")
+	require.NoError(t, validate("a"+block), "the next Corefile has a new budget")
+}
