@@ -211,7 +211,9 @@ func TestTransformsKeepTheCheck(t *testing.T) {
 			want := export.Build(export.Input{Service: svc(), Slices: []*discoveryv1.EndpointSlice{fullSlice()}, Down: down})
 			require.Equal(t, selector == nil, checked > 0)
 			require.Equal(t, selector != nil, want.Service.Check != nil)
-			require.Empty(t, want.Problems)
+			for _, problem := range want.Problems {
+				require.ErrorContains(t, problem, "has several addresses") // as all endpoints of fullSlice have
+			}
 			require.Equal(t, want, export.Build(export.Input{
 				Service: trim(trimService, svc()), Slices: []*discoveryv1.EndpointSlice{trim(sliceTrimmer("isthmus"), fullSlice())}, Down: down,
 			}))
