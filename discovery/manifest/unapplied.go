@@ -42,7 +42,8 @@ func (d *directory) acceptUnapplied(problems findingsByObject, notes []Problem) 
 	lacksSlices := ofSelectors.drop(finding.NoEndpointSlice)
 	maps.Copy(problems, ofSelectors)
 	lacksIPs := problems.drop(finding.NoClusterIP)
-	if watcherReportsMore := lacksSlices || lacksIPs || len(ofSelectors) > 0 && len(notes) > 0; watcherReportsMore {
+	hasWatcherNotes := len(ofSelectors) > 0 && len(notes) > 0
+	if lacksSlices || lacksIPs || hasWatcherNotes {
 		return []Problem{{Text: unappliedNote}}
 	}
 	return notes
