@@ -90,6 +90,8 @@ func exitCodeAfterStart(t *testing.T, server *cluster.Process, pidFile string) i
 
 var rootDirective = regexp.MustCompile(`(?m)^(\s+root) +\S+$`)
 
+var kubernetesWithoutBlock = regexp.MustCompile(`(?m)^[ \t]+kubernetes( [^{#\n]*)?$`)
+
 // withEnvironment points a Corefile to the files in dir, and shortens its waits. Zones, addresses and ports stay.
 func withEnvironment(text, dir string) string {
 	text = tls.ReplaceAllString(text, "$1 "+dir+"/agent.crt "+dir+"/agent.key "+dir+"/ca.crt")
@@ -97,6 +99,7 @@ func withEnvironment(text, dir string) string {
 	text = rootDirective.ReplaceAllString(text, "$1 .")
 	text = snapshot.ReplaceAllString(text, "$1 snapshot")
 	text = resolv.ReplaceAllString(text, dir+"/resolv.conf")
+	text = kubernetesWithoutBlock.ReplaceAllString(text, "$0 {\n}")
 	text = kubernetes.ReplaceAllString(text, "$0\n endpoint http://127.0.0.1:1\n startup_timeout 1ms")
 	return lameduck.ReplaceAllString(loop.ReplaceAllString(text, ""), "$1 1ms")
 }
