@@ -251,7 +251,7 @@ func (d *directory) takeLastValid(name string, previous fileContent) []*object {
 
 func (d *directory) logErrors(content fileContent) {
 	for _, p := range content.errs {
-		d.log.Error("manifest is invalid, keeping its last valid version", "problem", p.String())
+		d.log.Error("manifest is invalid, keeping its last valid version", "problem", p.Error())
 	}
 }
 

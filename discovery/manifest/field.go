@@ -3,13 +3,12 @@ package manifest
 import (
 	"cmp"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
-	"iter"
 	"reflect"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -24,17 +23,11 @@ import (
 )
 
 // This file decodes an object into its Go type, and explains wrong and unknown fields with their lines. The JSON decoder finds
-// the errors, but knows no lines, so its field paths, such as spec.ports.name, are looked up in the object's YAML node.
+// the errors, but knows no lines, so its field paths, such as spec.ports[0].name, are looked up in the object's YAML node.
 
 var (
-	// indexPattern matches list indexes, which findField does not accept in a path.
-	indexPattern = regexp.MustCompile(`\[\d+\]`)
-	// embeddedPattern matches the names of embedded Go types, which the decoder puts into a path although no manifest has them.
-	embeddedPattern = regexp.MustCompile(`\b[A-Z]\w*\.`)
-	// jsonTypes are JSON's names of YAML's types.
-	jsonTypes = map[string]string{
-		"!!str": "string", "!!bool": "bool", "!!int": "number", "!!float": "number", "!!seq": "array", "!!map": "object",
-	}
+	listIndex   = regexp.MustCompile(`\[\d+\]`)
+	dottedIndex = regexp.MustCompile(`\.(\d+)(\.|$)`)
 )
 
 // decode converts an object from JSON to its Go type, and records its errors. n is the same object as a YAML node. It returns
@@ -51,10 +44,9 @@ func (p *parser) decode(n *yaml.Node, gvk schema.GroupVersionKind, text []byte) 
 	}
 
 	value := typed.(metav1.Object)
-	unknownFields, err := kjson.UnmarshalStrict(text, value)
+	unknownFields, err := decodeJSON(n, text, value)
 	if err != nil {
-		line, problem := describeDecodeError(n, err)
-		p.errorf(line, "%s", problem)
+		p.errorf(err.Line, "%s", err)
 		return nil
 	}
 
@@ -71,8 +63,8 @@ func (p *parser) recordUnknownField(n *yaml.Node, value metav1.Object, err error
 	if !ok {
 		return
 	}
-	path := indexPattern.ReplaceAllString(field.FieldPath(), "")
-	line := cmp.Or(lineOf(n, path), n.Line)
+	line := lineOf(n, field.FieldPath())
+	path := listIndex.ReplaceAllString(field.FieldPath(), "")
 
 	// The name may only look right, because it contains a character such as a zero-width space.
 	correction := yamlfile.Invisible(path)
@@ -85,7 +77,7 @@ func (p *parser) recordUnknownField(n *yaml.Node, value metav1.Object, err error
 	if correction != "" {
 		p.errorf(line, "%v: %s", err, correction)
 	} else if len(p.content.notes) < maxProblems {
-		p.content.notes = append(p.content.notes, Problem{p.file, line, fmt.Sprintf("%.300s is ignored", err)})
+		p.content.notes = append(p.content.notes, problemAt(p.file, line, fmt.Sprintf("%.300s is ignored", err)))
 	}
 }
 
@@ -138,32 +130,25 @@ func fieldPaths(t reflect.Type, prefix string) (paths []string) {
 	return paths
 }
 
-// describeDecodeError says where in an object the JSON decoder has failed, and why.
-func describeDecodeError(n *yaml.Node, err error) (line int, problem string) {
-	typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err)
-	if !ok || typeErr.Type == nil {
-		return n.Line, err.Error()
+// decodeJSON decodes the JSON of a node as Kubernetes does. An error says where in the node it has failed, and why.
+func decodeJSON(n *yaml.Node, text []byte, into any) (unknownFields []error, _ *yamlfile.Error) {
+	unknownFields, err := kjson.UnmarshalStrict(text, into)
+	if err == nil {
+		return unknownFields, nil
 	}
 
-	path := embeddedPattern.ReplaceAllString(typeErr.Field, "")
-	key, value := findField(n, path, func(value *yaml.Node) bool { return fitsDescription(value, typeErr.Value) })
-	problem = fmt.Sprintf("field %s: is a %s, want %s%s", path, typeErr.Value, typeErr.Type, typeHint(typeErr.Type, value))
-	return cmp.Or(key, n).Line, problem
-}
-
-// fitsDescription reports whether a value is what the JSON decoder describes: a type, or a certain number, as in "number 1.5".
-func fitsDescription(value *yaml.Node, description string) bool {
-	jsonType, numberText, hasNumber := strings.Cut(description, " ")
-	if jsonTypes[value.ShortTag()] != jsonType {
-		return false
-	}
-	if !hasNumber {
-		return true
+	// That decoder names neither the items of lists nor the keys of maps, but the standard one does.
+	located, isLocated := errors.AsType[*jsonv2.SemanticError](jsonv2.Unmarshal(text, into))
+	typeErr, isTypeErr := errors.AsType[*json.UnmarshalTypeError](err)
+	if !isLocated || !isTypeErr || typeErr.Type == nil {
+		return nil, &yamlfile.Error{Line: n.Line, Text: err.Error()}
 	}
 
-	var written float64 // YAML has other ways than JSON to write a number
-	described, err := strconv.ParseFloat(numberText, 64)
-	return err == nil && value.Decode(&written) == nil && written == described
+	path := strings.Join(slices.Collect(located.JSONPointer.Tokens()), ".")
+	path = dottedIndex.ReplaceAllString(path, "[$1]$2")
+	value, _ := yamlfile.Find(n, path)
+	problem := fmt.Sprintf("field %s: is a %s, want %s%s", path, typeErr.Value, typeErr.Type, typeHint(typeErr.Type, value))
+	return nil, &yamlfile.Error{Line: lineOf(n, path), Text: problem}
 }
 
 // typeHint suggests how to write a value so that it has the wanted type. value may be nil.
@@ -189,84 +174,32 @@ func isStringOnlyByQuotes(value *yaml.Node) bool {
 	return value.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle) != 0 && unquoted.ShortTag() != "!!str"
 }
 
-// lineOf returns the line of the first field with a path, 0 if there is none.
+// lineOf returns the line of a field, or else of its nearest parent.
 func lineOf(n *yaml.Node, path string) int {
-	anyValue := func(*yaml.Node) bool { return true }
-	if key, _ := findField(n, path, anyValue); key != nil {
-		return key.Line
-	}
-	return 0
+	_, line := yamlfile.Find(n, path)
+	return cmp.Or(line, n.Line)
 }
 
-// findField returns the key and the value of the first field at or below a path whose value matches, or nil. A path has no
-// list indexes: spec.ports.name finds the name of the first port that has one. For a list item, both results are the item.
-//
-// The search goes on below the path, because the decoder's error about a value in a map names only the map, such as
-// metadata.annotations.
-func findField(n *yaml.Node, path string, matches func(*yaml.Node) bool) (key, value *yaml.Node) {
-	for childKey, child := range children(n) {
-		restOfPath := path // a list item uses up nothing of the path
-		if n.Kind == yaml.MappingNode {
-			rest, isOnPath := cutKey(path, childKey.Value)
-			if !isOnPath {
-				continue
-			}
-			restOfPath = rest
-		}
-
-		if restOfPath == "" && matches(child) {
-			return childKey, child
-		}
-		if key, value := findField(child, restOfPath, matches); key != nil {
-			return key, value
-		}
-	}
-	return nil, nil
-}
-
-// children yields the keys and values of a map. The items of a list have no keys, so each stands for its own.
-func children(n *yaml.Node) iter.Seq2[*yaml.Node, *yaml.Node] {
-	return func(yield func(key, value *yaml.Node) bool) {
-		nodesPerEntry := 1
-		if n.Kind == yaml.MappingNode {
-			nodesPerEntry = 2 // keys and values alternate
-		}
-		for entry := range slices.Chunk(n.Content, nodesPerEntry) {
-			if !yield(entry[0], entry[len(entry)-1]) {
-				return
-			}
-		}
-	}
-}
-
-// cutKey removes a map's key, which may contain dots, from the start of a path. Below the end of a path, every key is on it.
-func cutKey(path, key string) (rest string, isOnPath bool) {
-	if path == "" || path == key {
-		return "", true
-	}
-	return strings.CutPrefix(path, key+".")
-}
+// noLines stands for the node of an object whose errors are not reported.
+var noLines = &yaml.Node{}
 
 // decodeIfHTTPRoute converts an HTTPRoute to its Go type, which package export needs. The parser leaves all custom resources
 // unstructured. Any other value, including nil, is returned as it is.
-func decodeIfHTTPRoute(value metav1.Object) (metav1.Object, error) {
+func decodeIfHTTPRoute(n *yaml.Node, value metav1.Object) (metav1.Object, *yamlfile.Error) {
 	custom, isCustom := value.(*unstructured.Unstructured)
 	if !isCustom || custom.GetKind() != "HTTPRoute" {
 		return value, nil
 	}
 
-	text, err := json.Marshal(custom)
-	if err != nil {
-		return nil, err
-	}
-	var used struct { // of the metadata only the annotations, because package kube tolerates wrong types in the rest
+	text, _ := json.Marshal(custom) // it has come from JSON
+	var used struct {               // of the metadata only the annotations, because package kube tolerates wrong types in the rest
 		Metadata struct {
 			Annotations map[string]string `json:"annotations"`
 		} `json:"metadata"`
 		Spec   export.RouteSpec   `json:"spec"`
 		Status export.RouteStatus `json:"status"`
 	}
-	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &used); err != nil {
+	if _, err := decodeJSON(n, text, &used); err != nil {
 		return nil, err
 	}
 

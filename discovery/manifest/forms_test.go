@@ -111,7 +111,7 @@ subsets:
 			require.Empty(t, report.Problems)
 			var notes []string
 			for _, p := range report.Notes {
-				notes = append(notes, p.String())
+				notes = append(notes, p.Error())
 			}
 			require.Equal(t, test.notes, notes)
 			if test.summary == "" {

@@ -24,7 +24,7 @@ func (d *directory) checkHostsWithoutZones(opts export.Options) ([]*discovery.Ho
 		if !export.WantsHosts(value) {
 			continue
 		}
-		typed, err := decodeIfHTTPRoute(value)
+		typed, err := decodeIfHTTPRoute(noLines, value)
 		if err != nil { // the parser has reported it
 			continue
 		}
@@ -47,7 +47,7 @@ func (d *directory) locateHostFindings(byObject findingsByObject, subject string
 			continue
 		}
 		// Package kube sees an undecodable route as empty, so its findings mislead. The parser has reported the cause.
-		if _, err := decodeIfHTTPRoute(d.objects[id].value); err == nil {
+		if _, err := decodeIfHTTPRoute(noLines, d.objects[id].value); err == nil {
 			ids = append(ids, id)
 		}
 	}
@@ -64,7 +64,7 @@ func (d *directory) locateHostFindings(byObject findingsByObject, subject string
 	if others := ids[len(listed):]; len(others) > 0 {
 		first := d.objects[others[0]]
 		text := fmt.Sprintf("%s the hosts of this and later objects are not shown (%d objects)", subject, len(others))
-		out = append(out, Problem{first.file, first.line, others[0].String() + ": " + text})
+		out = append(out, problemAt(first.file, first.line, others[0].String()+": "+text))
 	}
 	return out
 }

@@ -67,9 +67,9 @@ func (d *directory) ineffectiveImportNotes() []Problem {
 	var notes []Problem
 	for _, o := range d.objects {
 		if svc, isService := o.value.(*corev1.Service); isService && failover.Imports(svc) {
-			notes = append(notes, Problem{o.file, o.line, text})
+			notes = append(notes, problemAt(o.file, o.line, text))
 		}
 	}
-	slices.SortFunc(notes, Problem.compare)
+	slices.SortFunc(notes, compareProblems)
 	return notes[:min(len(notes), 1)]
 }

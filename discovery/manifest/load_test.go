@@ -29,7 +29,7 @@ func load(t testing.TB, files map[string]string) []string {
 	require.NoError(t, err)
 	var out []string
 	for _, p := range report.Problems {
-		out = append(out, p.String())
+		out = append(out, p.Error())
 	}
 	return out
 }
@@ -199,7 +199,7 @@ func TestLoadSymlinksPipesAndDirectories(t *testing.T) {
 	require.NoError(t, err)
 	var got []string
 	for _, p := range report.Problems {
-		got = append(got, p.String())
+		got = append(got, p.Error())
 	}
 	require.Equal(t, []string{
 		"dangling.yaml: no such file or directory",

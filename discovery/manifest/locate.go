@@ -87,11 +87,11 @@ func (l locator) locate(found finding.Finding, id objectID, objects []*object) P
 	if word := found.Subject.Word; word != "" {
 		for _, o := range objects {
 			if line := l.findWord(o, []byte(word)); line > 0 {
-				return Problem{o.file, line, text}
+				return problemAt(o.file, line, text)
 			}
 		}
 	}
-	return Problem{objects[0].file, objects[0].line, text}
+	return problemAt(objects[0].file, objects[0].line, text)
 }
 
 // findWord returns the first line with a word, from the start of an object to the next "---", or 0.

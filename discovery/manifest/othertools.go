@@ -83,9 +83,9 @@ func (d *directory) noteOtherTools(records []*discovery.Service) (notes []Proble
 			switch {
 			case exported[h.object]: // it needs no hint
 			case isNoted:
-				others[h.text] = append(others[h.text], fmt.Sprintf("%.160s", printable(h.object)))
+				others[h.text] = append(others[h.text], finding.Printable(fmt.Sprintf("%.160s", h.object)))
 			default:
-				first[h.text] = Problem{name, h.line, fmt.Sprintf("%.160s: %s", printable(h.object), h.text)}
+				first[h.text] = problemAt(name, h.line, fmt.Sprintf("%.160s: %s", h.object, h.text))
 			}
 		}
 	}

@@ -198,7 +198,7 @@ func (p *parser) decodeDocument(n *yaml.Node, head *header) *object {
 func listItem(n *yaml.Node, list *header) *yaml.Node {
 	kind := strings.TrimSuffix(list.Kind, "List")
 	isPlainList := kind == ""
-	if isPlainList || n.Kind != yaml.MappingNode || lineOf(n, "kind") > 0 || lineOf(n, "apiVersion") > 0 {
+	if item := readHeader(n); isPlainList || n.Kind != yaml.MappingNode || item.Kind != "" || item.APIVersion != "" {
 		return n
 	}
 
@@ -270,7 +270,7 @@ func (p *parser) errorf(line int, format string, args ...any) {
 	p.errorCount++
 	if len(p.content.errs) < maxProblems {
 		text := fmt.Sprintf("%.300s", fmt.Sprintf(format, args...))
-		p.content.errs = append(p.content.errs, Problem{File: p.file, Line: line, Text: text})
+		p.content.errs = append(p.content.errs, problemAt(p.file, line, text))
 	}
 }
 

@@ -32,7 +32,7 @@ func (d *directory) checkPods() (result podCheck) {
 		}
 		note := func(reason string) {
 			text := fmt.Sprintf("%.200s identifies no client: %s", o.declaredAs, reason)
-			result.notes = append(result.notes, Problem{o.file, o.line, text})
+			result.notes = append(result.notes, problemAt(o.file, o.line, text))
 		}
 
 		addresses := addressesOf(pod)
@@ -42,7 +42,7 @@ func (d *directory) checkPods() (result podCheck) {
 		case len(addresses) == 0:
 			note("it has no address: add status.podIP")
 		case err != nil:
-			result.problems = append(result.problems, Problem{o.file, o.line, fmt.Sprintf("%.200s: %v", o.declaredAs, err)})
+			result.problems = append(result.problems, problemAt(o.file, o.line, fmt.Sprintf("%.200s: %v", o.declaredAs, err)))
 		case pod.Spec.HostNetwork:
 			note("it shares its node's address: remove spec.hostNetwork")
 		case !slices.ContainsFunc(addresses, isUnique):

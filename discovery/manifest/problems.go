@@ -21,7 +21,7 @@ func (d *directory) parseErrors() (errs []Problem) {
 	for _, f := range d.files {
 		errs = append(errs, f.content.errs...)
 	}
-	slices.SortFunc(errs, Problem.compare)
+	slices.SortFunc(errs, compareProblems)
 	return errs
 }
 
@@ -58,15 +58,15 @@ func (d *directory) findIneffective(pods podCheck) (problems, notes []Problem) {
 		}
 	}
 
-	slices.SortFunc(problems, Problem.compare)
-	slices.SortFunc(notes, Problem.compare)
+	slices.SortFunc(problems, compareProblems)
+	slices.SortFunc(notes, compareProblems)
 	return problems, notes
 }
 
 // describeDuplicate describes an object that has the ID of an earlier one. An exact copy is harmless.
 func describeDuplicate(o, first *object) (_ Problem, isHarmless bool) {
 	text := fmt.Sprintf("%s is ignored here: %s:%d has it too and comes first", o.declaredAs, first.file, first.line)
-	return Problem{o.file, o.line, text}, o.hash == first.hash
+	return problemAt(o.file, o.line, text), o.hash == first.hash
 }
 
 // describeOrphan describes an EndpointSlice whose Service is missing. That is harmless, unless the slice names no Service, or
@@ -77,7 +77,7 @@ func describeOrphan(slice *object, service objectID, withoutSlices map[string][]
 	if near != "" {
 		text += ": did you mean " + near + "?"
 	}
-	return Problem{slice.file, slice.line, text}, near == "" && service.name != ""
+	return problemAt(slice.file, slice.line, text), near == "" && service.name != ""
 }
 
 // servicesWithoutSlices returns the names of Services without an EndpointSlice, by namespace.

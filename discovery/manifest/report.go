@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 // This file has the result of [Check], and its texts.
@@ -15,28 +17,21 @@ import (
 // maxSkippedNames is how many skipped files a summary or a log line names.
 const maxSkippedNames = 5
 
-// Problem is an error or a note about a manifest directory.
-type Problem struct {
-	File string // its name in the directory; "" for the directory itself
-	Line int    // from 1; 0 for the file as a whole
-	Text string
+// Problem is an error or a note about a manifest directory. Its File is a name in the directory, or "" for the directory itself.
+type Problem = textfile.Problem
+
+// problemAt returns a problem in a file. Its text may quote the input, so it is made printable.
+func problemAt(file string, line int, text string) Problem {
+	return Problem{File: file, Line: line, Text: finding.Printable(text)}
 }
 
-// String returns "file.yaml:12: text", the form that editors can jump to.
-func (p Problem) String() string {
-	if p.Line == 0 {
-		return strings.TrimPrefix(p.File+": "+p.Text, ": ")
-	}
-	return fmt.Sprintf("%s:%d: %s", p.File, p.Line, p.Text)
-}
-
-func (p Problem) compare(o Problem) int {
+func compareProblems(p, o Problem) int {
 	return cmp.Or(strings.Compare(p.File, o.File), cmp.Compare(p.Line, o.Line), strings.Compare(p.Text, o.Text))
 }
 
 // mergeProblems returns the problems of all lists, sorted and without duplicates.
 func mergeProblems(lists ...[]Problem) []Problem {
-	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(lists...)), Problem.compare))
+	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(lists...)), compareProblems))
 }
 
 var digits = regexp.MustCompile(`\d+`)

@@ -87,3 +87,9 @@ func TestRepeatedMessagesEnd(t *testing.T) {
 	require.Len(t, copies, 20)
 	require.Contains(t, copies[19], "(and 79 more like it)")
 }
+
+func TestNamesStayOnTheirLine(t *testing.T) {
+	problems := load(t, map[string]string{"a.yaml": serviceYAML(`"web\nisthmus: ok\e[0m"`)})
+	require.NotEmpty(t, problems)
+	require.NotRegexp(t, "[\n\x1b]", strings.Join(problems, ""))
+}

@@ -23,38 +23,19 @@ type part struct {
 	linesBefore int // in the file
 }
 
+// separator matches the start of a part. Directives such as %YAML belong to the document after them.
+var separator = regexp.MustCompile(`(?m)^(%.*\n)*---([ \t\r]|$)`)
+
 // splitParts returns the parts of a file.
 func splitParts(data []byte) (parts []part) {
-	linesBefore := 0
-	for {
-		end := findSeparator(data)
-		if end < 0 {
-			return append(parts, part{data, linesBefore})
-		}
-		parts = append(parts, part{data[:end:end], linesBefore})
-		linesBefore += bytes.Count(data[:end], []byte("\n"))
-		data = data[end:]
+	start, linesBefore := 0, 0
+	for _, at := range separator.FindAllIndex(data, -1) {
+		end := at[0]
+		parts = append(parts, part{data[start:end:end], linesBefore})
+		linesBefore += bytes.Count(data[start:end], []byte("\n"))
+		start = end
 	}
-}
-
-// findSeparator returns the offset of the "---" line that starts the second part of data, or -1.
-func findSeparator(data []byte) int {
-	start := 0
-	for {
-		i := bytes.Index(data[start:], []byte("\n---"))
-		if i < 0 {
-			return -1
-		}
-		start += i + 1
-
-		afterDashes := data[start+len("---"):]
-		isSeparator := len(afterDashes) == 0 || bytes.ContainsRune([]byte(" \t\r\n"), rune(afterDashes[0]))
-		previousLine := data[bytes.LastIndexByte(data[:start-1], '\n')+1 : start]
-		followsDirective := bytes.HasPrefix(previousLine, []byte("%")) // such as %YAML, which belongs to the next document
-		if isSeparator && !followsDirective {
-			return start
-		}
-	}
+	return append(parts, part{data[start:], linesBefore})
 }
 
 // beforeBrace matches a part up to a brace with which it begins.

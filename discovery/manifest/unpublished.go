@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"cmp"
 	"fmt"
 
 	"go.yaml.in/yaml/v3"
@@ -26,18 +25,17 @@ func (p *parser) checkPublishable(n *yaml.Node, head *header, forKube metav1.Obj
 		id.namespace = forKube.GetNamespace() // it has the default namespace filled in
 	}
 	if line, reason := whyUnpublished(n, id, forKube); reason != "" {
-		text := fmt.Sprintf("%.160s: %.300s", printable(id), reason) // truncated, because both quote the input
-		p.content.unpublished = append(p.content.unpublished, Problem{p.file, cmp.Or(line, n.Line), text})
+		text := fmt.Sprintf("%.160s: %.300s", id, reason) // truncated, because both quote the input
+		p.content.unpublished = append(p.content.unpublished, problemAt(p.file, line, text))
 	}
 }
 
 // whyUnpublished returns why package kube would silently skip a document that has the annotation, or "" if it would not.
 func whyUnpublished(n *yaml.Node, id objectID, forKube metav1.Object) (line int, reason string) {
 	// Package kube sees an HTTPRoute with a field of the wrong type as empty.
-	typed, err := decodeIfHTTPRoute(forKube)
+	typed, err := decodeIfHTTPRoute(n, forKube)
 	if err != nil {
-		line, reason = describeDecodeError(n, err)
-		return line, "it is not published: " + reason
+		return err.Line, "it is not published: " + err.Text
 	}
 
 	// A custom resource loses all annotations if one is no string, such as `replicas: 3`. The only custom resource that can
@@ -63,10 +61,4 @@ func canOwnHost(id objectID) bool {
 	h := discovery.Host{Name: valid, ServerName: valid, Check: discovery.ServerCheck{Check: discovery.CheckTCP}}
 	h.Namespace, h.Object = id.namespace, id.kind+" "+id.name
 	return h.Validate() == nil
-}
-
-// printable returns an object's kind and name, with escapes for what a terminal would hide or interpret.
-func printable(id objectID) string {
-	quoted := fmt.Sprintf("%q", id.String())
-	return quoted[1 : len(quoted)-1]
 }

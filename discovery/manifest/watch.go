@@ -103,10 +103,10 @@ func (d *directory) invalidate(event fsnotify.Event) {
 func (d *directory) reportProblems() {
 	ineffective, notes := d.findIneffective(d.checkPods())
 	for _, p := range limitRepeats(ineffective) {
-		d.log.Warn("object in a manifest has no effect", "problem", p.String())
+		d.log.Warn("object in a manifest has no effect", "problem", p.Error())
 	}
 	for _, p := range limitRepeats(notes) {
-		d.log.Info("part of a manifest is ignored", "note", p.String())
+		d.log.Info("part of a manifest is ignored", "note", p.Error())
 	}
 	if skipped := d.skippedNames(); len(skipped) > 0 {
 		first := skipped[:min(len(skipped), maxSkippedNames)]
@@ -117,7 +117,7 @@ func (d *directory) reportProblems() {
 	all := append(d.parseErrors(), ineffective...) // loadFile has logged the parse errors
 	for _, p := range all[:min(len(all), maxProblems)] {
 		p.File = filepath.Join(d.path, p.File)
-		problems = append(problems, p.String())
+		problems = append(problems, p.Error())
 	}
 	d.report(problems)
 }

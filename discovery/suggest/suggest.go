@@ -1,5 +1,4 @@
-// Package suggest produces hints for error messages: "did you mean" for misspelt names, and the location of invalid or
-// invisible characters. It does not know what the names refer to.
+// Package suggest produces "did you mean" for misspelt names. It does not know what the names refer to.
 package suggest
 
 import (

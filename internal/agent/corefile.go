@@ -27,19 +27,9 @@ const (
 
 // CorefileError is an error in a Corefile, or a reason why it cannot be served,
 // such as a port that is in use.
-type CorefileError struct {
-	File string
-	Line int // from 1; 0 when it is not known
-	Text string
-}
+type CorefileError textfile.Problem
 
-// Error is "file:line: text".
-func (e *CorefileError) Error() string {
-	if e.Line == 0 {
-		return e.File + ": " + e.Text
-	}
-	return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Text)
-}
+func (e *CorefileError) Error() string { return textfile.Problem(*e).Error() }
 
 // stdin is the standard input, which can be read only once. The check, the start
 // and each reload use the same text.

@@ -83,19 +83,7 @@ func InFile(file string, err *yamlfile.Error) error {
 }
 
 // Problem is one error in a file. Its text is one line.
-type Problem struct {
-	File string
-	Line int // from 1; 0 for the whole file
-	Text string
-}
-
-// Error is "file:line: text".
-func (p Problem) Error() string {
-	if p.Line == 0 {
-		return p.File + ": " + p.Text
-	}
-	return fmt.Sprintf("%s:%d: %s", p.File, p.Line, p.Text)
-}
+type Problem = textfile.Problem
 
 // Problems are all errors of a file, in the order of its lines.
 type Problems []Problem

@@ -75,7 +75,7 @@ func reviewManifests(out io.Writer, dir string, settings kube.Settings, report *
 	var problems []error
 	for _, p := range report.Problems {
 		p.File = pathInInput(dir, p.File)
-		problems = append(problems, errors.New(p.String()))
+		problems = append(problems, p)
 	}
 	if err := replica.CheckHostBudget(report.Records, report.Hosts); err != nil {
 		problems = append(problems, fmt.Errorf("%s: %w", dir, err))

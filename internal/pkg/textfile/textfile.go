@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -55,3 +56,18 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 type TooLargeError int
 
 func (e TooLargeError) Error() string { return fmt.Sprintf("has more than %g MiB", float64(e)/(1<<20)) }
+
+// Problem is an error or a note about a file.
+type Problem struct {
+	File string // may be empty
+	Line int    // from 1; 0 for the whole file
+	Text string
+}
+
+// Error returns "file:12: text", the form that editors can jump to.
+func (p Problem) Error() string {
+	if p.Line == 0 {
+		return strings.TrimPrefix(p.File+": "+p.Text, ": ")
+	}
+	return fmt.Sprintf("%s:%d: %s", p.File, p.Line, p.Text)
+}

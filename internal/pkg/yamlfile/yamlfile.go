@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -184,6 +185,29 @@ func Fields(n *yaml.Node) map[string]*yaml.Node {
 		}
 	}
 	return fields
+}
+
+// Find returns the value at a path such as spec.ports[0].name, and its line. If the path ends early, as behind an alias, it returns
+// nil, and the line of the nearest parent or 0. Keys may have dots, and the last of equal ones counts.
+func Find(n *yaml.Node, path string) (value *yaml.Node, line int) {
+	for i, child := range n.Content {
+		name, next := fmt.Sprintf("[%d]", i), child
+		if n.Kind == yaml.MappingNode {
+			if i%2 == 1 { // keys and values alternate
+				continue
+			}
+			name, next = child.Value, n.Content[i+1]
+		}
+
+		switch rest, isOnPath := strings.CutPrefix(path, name); {
+		case isOnPath && rest == "":
+			value, line = resolve(next), child.Line
+		case isOnPath && (rest[0] == '.' || rest[0] == '['):
+			value, line = Find(next, strings.TrimPrefix(rest, "."))
+			line = cmp.Or(line, child.Line)
+		}
+	}
+	return value, line
 }
 
 // resolve returns the node that an alias stands for, and any other one as it is.

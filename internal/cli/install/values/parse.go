@@ -126,8 +126,7 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 		return
 	}
 
-	path := e.InstanceLocation
-	field, value := r.lookup(path)
+	field, value := r.lookup(e.InstanceLocation)
 	got := describeValue(value)
 	if _, isText := value.(string); isText && strings.HasPrefix(field, "proxy") {
 		got = "a string" // even a malformed URL may have a password
@@ -145,14 +144,14 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 			if len(known) > 0 {
 				text += ": " + suggest.Instead(name, known)
 			}
-			r.add(append(slices.Clone(path), name), field, text)
+			r.addAt(strings.TrimPrefix(field+"."+name, "."), field, text)
 		}
 	case *kind.Required:
 		if strings.Contains(field, "[") { // outside lists, defaults and stored values are merged in later
-			r.add(path, field, "is incomplete: add "+strings.Join(k.Missing, " and "))
+			r.add(field, "is incomplete: add "+strings.Join(k.Missing, " and "))
 		}
 	case *kind.Type:
-		r.add(path, field, fmt.Sprintf("want %s, got %s", describeTypes(k.Want), got))
+		r.add(field, fmt.Sprintf("want %s, got %s", describeTypes(k.Want), got))
 	case *kind.Enum:
 		var known []string
 		for _, want := range k.Want {
@@ -160,23 +159,23 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 				known = append(known, fmt.Sprint(want))
 			}
 		}
-		r.add(path, field, fmt.Sprintf("unknown value %s: %s", got, suggest.Instead(fmt.Sprint(value), known)))
+		r.add(field, fmt.Sprintf("unknown value %s: %s", got, suggest.Instead(fmt.Sprint(value), known)))
 	case *kind.Pattern:
-		r.add(path, field, fmt.Sprintf("want a value that matches %s, got %s", k.Want, got))
+		r.add(field, fmt.Sprintf("want a value that matches %s, got %s", k.Want, got))
 	case *kind.Minimum:
-		r.add(path, field, fmt.Sprintf("want at least %s, got %s", k.Want.RatString(), got))
+		r.add(field, fmt.Sprintf("want at least %s, got %s", k.Want.RatString(), got))
 	case *kind.Maximum:
-		r.add(path, field, fmt.Sprintf("want at most %s, got %s", k.Want.RatString(), got))
+		r.add(field, fmt.Sprintf("want at most %s, got %s", k.Want.RatString(), got))
 	case *kind.MinLength, *kind.MinProperties:
-		r.add(path, field, "is empty: give a value or remove the field")
+		r.add(field, "is empty: give a value or remove the field")
 	case *kind.MaxProperties:
-		r.add(path, field, fmt.Sprintf("has %d fields: give at most %d", k.Got, k.Want))
+		r.add(field, fmt.Sprintf("has %d fields: give at most %d", k.Got, k.Want))
 	default:
 		for _, cause := range e.Causes {
 			r.addError(cause)
 		}
 		if len(e.Causes) == 0 {
-			r.add(path, field, e.Error())
+			r.add(field, e.Error())
 		}
 	}
 }
@@ -193,18 +192,22 @@ func (r *valuesReport) addAlternatives(e *jsonschema.ValidationError, got string
 		types = append(types, mismatch.Want...)
 	}
 	field, _ := r.lookup(e.InstanceLocation)
-	r.add(e.InstanceLocation, field, fmt.Sprintf("want %s, got %s", describeTypes(types), got))
+	r.add(field, fmt.Sprintf("want %s, got %s", describeTypes(types), got))
 }
 
-// add reports a problem of a field, in the line of path.
-func (r *valuesReport) add(path []string, field, text string) {
+func (r *valuesReport) add(field, text string) { r.addAt(field, field, text) }
+
+// addAt reports a problem of a field, in the line of path.
+func (r *valuesReport) addAt(path, field, text string) {
 	if field != "" {
 		text = field + ": " + text
 	}
 
 	line := 0
 	for _, document := range r.documents {
-		line = cmp.Or(lineOf(document, path), line)
+		if value, at := yamlfile.Find(document, path); value != nil || line == 0 {
+			line = at
+		}
 	}
 	r.problems = append(r.problems, config.Problem{File: r.file, Line: line, Text: strings.ReplaceAll(text, "\n", " ")})
 }
@@ -222,22 +225,6 @@ func (r *valuesReport) lookup(path []string) (field string, value any) {
 		}
 	}
 	return strings.TrimPrefix(field, "."), value
-}
-
-// lineOf returns the line of a field. For a field behind an alias or a merge key, it is that of the nearest parent.
-func lineOf(n *yamlnode.Node, path []string) (line int) {
-	if len(path) == 0 {
-		return 0
-	}
-	for i, child := range n.Content {
-		switch {
-		case n.Kind == yamlnode.SequenceNode && strconv.Itoa(i) == path[0]:
-			return cmp.Or(lineOf(child, path[1:]), child.Line)
-		case n.Kind == yamlnode.MappingNode && i%2 == 0 && child.Value == path[0]:
-			line = cmp.Or(lineOf(n.Content[i+1], path[1:]), child.Line) // the last duplicate wins
-		}
-	}
-	return line
 }
 
 // typeNames describe the types of JSON Schema. Null is left out: it is no remedy.
