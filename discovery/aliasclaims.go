@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // A service claims an alias, such as www.shop.example, by listing it in its record. The table keeps the claims to each
@@ -22,21 +24,11 @@ type claim struct {
 // so an old one must not take an alias from its holder.
 func (a claim) compare(b claim, holder Key) int {
 	return cmp.Or(
-		trueFirst(a.local, b.local),
-		trueFirst(a.key == holder, b.key == holder),
+		order.TrueFirst(a.local, b.local),
+		order.TrueFirst(a.key == holder, b.key == holder),
 		cmp.Compare(a.exportedAt, b.exportedAt),
 		cmp.Compare(a.key, b.key),
 	)
-}
-
-func trueFirst(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return -1
-	}
-	return 1
 }
 
 // pendingClaims lists, for each alias, the rows whose claim to it may have changed during a write. If a service has

@@ -6,9 +6,11 @@ import (
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // This file converts Istio DestinationRules into Isthmus's routing rules, which say how local clients choose among the
@@ -83,7 +85,7 @@ func RoutingRules(rules []*DestinationRule, o *Options, onFindings func(r *Desti
 // comparePrecedence puts rules for a single service before wildcards, and older rules before newer ones.
 func comparePrecedence(x, y *DestinationRule) int {
 	return cmp.Or(
-		trueFirst(!strings.HasPrefix(x.Spec.Host, "*"), !strings.HasPrefix(y.Spec.Host, "*")),
+		order.TrueFirst(!strings.HasPrefix(x.Spec.Host, "*"), !strings.HasPrefix(y.Spec.Host, "*")),
 		x.CreationTimestamp.Time.Compare(y.CreationTimestamp.Time),
 		strings.Compare(x.Namespace, y.Namespace),
 		strings.Compare(x.Name, y.Name),
@@ -136,7 +138,7 @@ func (s *LocalityLbSetting) addTo(rules *locality.Rules, r *report) {
 	if s == nil {
 		return
 	}
-	if !deref(s.Enabled, true) { // no locality preference
+	if !ptr.Deref(s.Enabled, true) { // no locality preference
 		rules.Distribute = []locality.Distribute{{From: "*", To: map[string]uint32{"*": 100}}}
 		return
 	}

@@ -9,8 +9,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // This file reads the endpoints of a Service from its EndpointSlices, and counts them by zone. Remote clusters use the
@@ -49,7 +51,7 @@ func (in *serviceState) readEndpoints(r *report) (endpoints []endpoint, hasTermi
 			if len(e.Addresses) == 0 {
 				continue
 			}
-			if deref(e.Conditions.Terminating, false) && !publishesNotReady {
+			if ptr.Deref(e.Conditions.Terminating, false) && !publishesNotReady {
 				hasTerminating = true
 				continue
 			}
@@ -76,15 +78,15 @@ func (in *serviceState) readEndpoints(r *report) (endpoints []endpoint, hasTermi
 // newEndpoint converts an endpoint of a slice. With publishNotReadyAddresses, every endpoint is Ready, and NotServing
 // marks those that otherwise would not be.
 func newEndpoint(e *discoveryv1.Endpoint, addr netip.Addr, publishesNotReady bool) endpoint {
-	isReady := deref(e.Conditions.Ready, true) // the API says that nil means ready
-	isServing := deref(e.Conditions.Serving, isReady) && !deref(e.Conditions.Terminating, false)
+	isReady := ptr.Deref(e.Conditions.Ready, true) // the API says that nil means ready
+	isServing := ptr.Deref(e.Conditions.Serving, isReady) && !ptr.Deref(e.Conditions.Terminating, false)
 
-	out := endpoint{node: deref(e.NodeName, "")}
+	out := endpoint{node: ptr.Deref(e.NodeName, "")}
 	out.Addr = addr.Unmap()
-	out.Zone = labelValue(deref(e.Zone, ""))
+	out.Zone = labelValue(ptr.Deref(e.Zone, ""))
 	out.Ready = isReady || publishesNotReady
 	out.NotServing = publishesNotReady && !isServing
-	if host := deref(e.Hostname, ""); host != "" && discovery.ValidLabel(host) == nil {
+	if host := ptr.Deref(e.Hostname, ""); host != "" && discovery.ValidLabel(host) == nil {
 		out.Hostname = host
 	}
 	return out
@@ -98,8 +100,8 @@ func compareEndpoints(x, y endpoint) int {
 	}
 	return cmp.Or(
 		strings.Compare(x.host, y.host),
-		trueFirst(x.Ready, y.Ready),
-		trueFirst(!x.NotServing, !y.NotServing),
+		order.TrueFirst(x.Ready, y.Ready),
+		order.TrueFirst(!x.NotServing, !y.NotServing),
 
 		// Any fixed order will do for the rest. A descending one puts empty fields last.
 		strings.Compare(y.node, x.node),
@@ -107,17 +109,6 @@ func compareEndpoints(x, y endpoint) int {
 		strings.Compare(y.Hostname, x.Hostname),
 		cmp.Compare(y.weight, x.weight),
 	)
-}
-
-// trueFirst compares two flags: true comes before false.
-func trueFirst(x, y bool) int {
-	switch {
-	case x == y:
-		return 0
-	case x:
-		return -1
-	}
-	return 1
 }
 
 // countZones counts the endpoints of each zone, in the order of the zones' names. Unschedulable Pods count as unready

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"k8s.io/utils/ptr"
 )
 
 // This file converts an HTTPRoute into an entrance (see entrance.go). For each host, it finds the addresses and ports of the
@@ -73,7 +75,7 @@ func routeBackends(route *Route) (backends []hostBackend) {
 	for _, rule := range route.Spec.Rules {
 		for _, ref := range rule.BackendRefs {
 			if service, ok := route.backend(&ref); ok {
-				backends = append(backends, hostBackend{Object: service, port: deref(ref.Port, 0)})
+				backends = append(backends, hostBackend{Object: service, port: ptr.Deref(ref.Port, 0)})
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/internal/model/cut"
 )
@@ -61,7 +62,7 @@ func (in *serviceState) routeKind() (kind, why string) {
 	// The protocol is the start of appProtocol, or else of the port's name, as in "http-admin". Without appProtocol,
 	// ports 80 and 8080 also count as HTTP, unless they are named https.
 	p := &in.Service.Spec.Ports[0]
-	protocol, _, _ := strings.Cut(cmp.Or(deref(p.AppProtocol, ""), p.Name), "-")
+	protocol, _, _ := strings.Cut(cmp.Or(ptr.Deref(p.AppProtocol, ""), p.Name), "-")
 	namesHTTP := slices.Contains([]string{"http", "http2", "web", "kubernetes.io/h2c", "kubernetes.io/ws"}, protocol)
 	hasHTTPNumber := p.Port == 80 || p.Port == 8080
 	seemsHTTP := hasHTTPNumber && p.AppProtocol == nil && protocol != "https"

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // This file derives a Service's gateways from its frontends, which ingress.go and route.go find. A frontend counts only if
@@ -77,8 +78,8 @@ func (front *frontend) selectPorts(ports []port) []uint16 {
 		usesTLS := ports[i].usesTLS()
 		out[i] = slices.MinFunc(candidates, func(x, y frontendPort) int {
 			return cmp.Or(
-				trueFirst(x.port == ports[i].servicePort, y.port == ports[i].servicePort),
-				trueFirst(x.tls == usesTLS, y.tls == usesTLS),
+				order.TrueFirst(x.port == ports[i].servicePort, y.port == ports[i].servicePort),
+				order.TrueFirst(x.tls == usesTLS, y.tls == usesTLS),
 				cmp.Compare(x.port, y.port),
 			)
 		}).port

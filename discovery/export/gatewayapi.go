@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
 )
 
 // This file has the kinds of the Gateway API (gateway.networking.k8s.io/v1), reduced to the used fields. Unlike in the
@@ -195,12 +196,12 @@ func (p Parent) String() string { return p.Kind + " " + p.Object.String() }
 // In resolves a reference that an object in the given namespace has. The result is empty for kinds other than Gateway
 // and ListenerSet, such as the Service that a mesh route names.
 func (ref *ParentRef) In(namespace string) Parent {
-	kind := deref(ref.Kind, "Gateway")
+	kind := ptr.Deref(ref.Kind, "Gateway")
 	hasListeners := kind == "Gateway" || kind == "ListenerSet"
-	if deref(ref.Group, GatewayGroup) != GatewayGroup || !hasListeners {
+	if ptr.Deref(ref.Group, GatewayGroup) != GatewayGroup || !hasListeners {
 		return Parent{}
 	}
-	return Parent{kind, Object{deref(ref.Namespace, namespace), ref.Name}}
+	return Parent{kind, Object{ptr.Deref(ref.Namespace, namespace), ref.Name}}
 }
 
 // Backends returns the Services that the route names.
@@ -218,9 +219,9 @@ func (r *Route) Backends() []Object {
 
 // backend returns the Service that a reference sends traffic to, or false if it names another kind or has weight 0.
 func (r *Route) backend(ref *BackendRef) (service Object, getsTraffic bool) {
-	isService := deref(ref.Group, "") == "" && deref(ref.Kind, "Service") == "Service"
-	service = Object{deref(ref.Namespace, r.Namespace), ref.Name}
-	return service, isService && deref(ref.Weight, 1) != 0
+	isService := ptr.Deref(ref.Group, "") == "" && ptr.Deref(ref.Kind, "Service") == "Service"
+	service = Object{ptr.Deref(ref.Namespace, r.Namespace), ref.Name}
+	return service, isService && ptr.Deref(ref.Weight, 1) != 0
 }
 
 // The values of Condition.Status that change behavior. The API server creates Gateways with Unknown, which stays if no

@@ -198,11 +198,3 @@ func lookup[K, V any](find func(K) V, key K) (found V) {
 	}
 	return found
 }
-
-// deref returns *p, or fallback if p is nil.
-func deref[T any](p *T, fallback T) T {
-	if p == nil {
-		return fallback
-	}
-	return *p
-}

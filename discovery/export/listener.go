@@ -8,6 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/utils/ptr"
 )
 
 // This file has the Gateway API's rules for attaching a route to listeners. A route's status says only whether a parent
@@ -87,8 +88,8 @@ func (r *Route) notAcceptedReason(ref *ParentRef) string {
 // isSameRef reports whether two references of the route name the same parent, section and port.
 func (r *Route) isSameRef(x, y *ParentRef) bool {
 	return x.In(r.Namespace) == y.In(r.Namespace) &&
-		deref(x.SectionName, "") == deref(y.SectionName, "") &&
-		deref(x.Port, 0) == deref(y.Port, 0)
+		ptr.Deref(x.SectionName, "") == ptr.Deref(y.SectionName, "") &&
+		ptr.Deref(x.Port, 0) == ptr.Deref(y.Port, 0)
 }
 
 // notProgrammedReason returns why a Gateway takes no traffic, or "" if it does or its controller reports nothing.
@@ -146,9 +147,9 @@ func (g *Gateway) matchingListeners(candidates []*Listener, route *Route, ref *P
 
 // matchListener compares a route with a listener by name, port, protocol, hosts, kind and namespace.
 func (g *Gateway) matchListener(l *Listener, route *Route, ref *ParentRef) listenerMatch {
-	section := deref(ref.SectionName, "")
+	section := ptr.Deref(ref.SectionName, "")
 	hasName := section == "" || section == l.Name
-	hasPort := isPortNumber(l.Port) && deref(ref.Port, l.Port) == l.Port
+	hasPort := isPortNumber(l.Port) && ptr.Deref(ref.Port, l.Port) == l.Port
 
 	// An implementation-specific protocol, such as example.com/proto, counts only if the route names the listener.
 	hasCustomProtocol := section != "" && strings.Contains(l.Protocol, "/")

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -20,12 +21,12 @@ import (
 func (in *serviceState) importedFields(r *report) *discovery.Imported {
 	spec := &in.Service.Spec
 	out := &discovery.Imported{
-		LocalTraffic:        deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal,
-		TrafficDistribution: deref(spec.TrafficDistribution, ""),
+		LocalTraffic:        ptr.Deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal,
+		TrafficDistribution: ptr.Deref(spec.TrafficDistribution, ""),
 	}
 
 	if c := spec.SessionAffinityConfig; c != nil && c.ClientIP != nil {
-		if seconds := deref(c.ClientIP.TimeoutSeconds, 0); seconds > 0 && seconds != corev1.DefaultClientIPServiceAffinitySeconds {
+		if seconds := ptr.Deref(c.ClientIP.TimeoutSeconds, 0); seconds > 0 && seconds != corev1.DefaultClientIPServiceAffinitySeconds {
 			out.AffinitySeconds = uint32(seconds)
 		}
 	}
@@ -112,7 +113,7 @@ func Conflict(cluster string, candidates []discovery.Candidate) (reason, message
 
 // imported returns the fields that ServiceImports copy from a record, or their defaults.
 func imported(s *discovery.Service) discovery.Imported {
-	return deref(s.Imported, discovery.Imported{})
+	return ptr.Deref(s.Imported, discovery.Imported{})
 }
 
 // portsDiffer compares the ports that clients see, in any order.

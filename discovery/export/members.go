@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // Remote clusters resolve the name of a member only if the Service's record lists it, and that record has a size limit. This
@@ -76,7 +77,7 @@ func goneMembers(placed, current []discovery.Endpoint) []discovery.Endpoint {
 // a name that several Pods share.
 func groupMembers(endpoints []discovery.Endpoint) (members []member, unnamed []discovery.Endpoint) {
 	readyFirst := slices.Clone(endpoints)
-	slices.SortStableFunc(readyFirst, func(x, y discovery.Endpoint) int { return trueFirst(x.Ready, y.Ready) })
+	slices.SortStableFunc(readyFirst, func(x, y discovery.Endpoint) int { return order.TrueFirst(x.Ready, y.Ready) })
 
 	indexOf := map[string]int{}
 	for _, e := range readyFirst {
@@ -124,7 +125,7 @@ func chooseMembers(
 	members []member, reserved map[slot]bool, gone []discovery.Endpoint, budget endpointBudget,
 ) []discovery.Endpoint {
 	slices.SortFunc(members, func(x, y member) int {
-		return cmp.Or(trueFirst(x.isReady(), y.isReady()), cmp.Compare(x.ordinal(), y.ordinal()), strings.Compare(x.name(), y.name()))
+		return cmp.Or(order.TrueFirst(x.isReady(), y.isReady()), cmp.Compare(x.ordinal(), y.ordinal()), strings.Compare(x.name(), y.name()))
 	})
 
 	var list memberList

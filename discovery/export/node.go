@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/cut"
@@ -154,8 +155,8 @@ func (in *serviceState) addLeavingNodes(chosen []string, found *gatewayResult) {
 	isServing := map[string]bool{} // by node; unlike in.endpoints, the slices also have terminating Pods
 	for _, slice := range in.Slices {
 		for _, e := range slice.Endpoints {
-			if deref(e.Conditions.Serving, deref(e.Conditions.Ready, true)) {
-				isServing[deref(e.NodeName, "")] = true
+			if ptr.Deref(e.Conditions.Serving, ptr.Deref(e.Conditions.Ready, true)) {
+				isServing[ptr.Deref(e.NodeName, "")] = true
 			}
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
@@ -88,13 +90,13 @@ func (o *outlierDetection) convert(r *report) *locality.Outliers {
 
 // serverErrorThreshold returns how many 5xx responses eject, or 0 if none do.
 func (o *outlierDetection) serverErrorThreshold() uint32 {
-	return deref(o.ServerErrors, cmp.Or(o.DeprecatedErrors, istioFailures))
+	return ptr.Deref(o.ServerErrors, cmp.Or(o.DeprecatedErrors, istioFailures))
 }
 
 // connectionThreshold returns how many failed connections eject, or 0 if none do. The tunnel applies it to all failures.
 func (o *outlierDetection) connectionThreshold() uint32 {
 	if o.IsSplit {
-		return deref(o.LocalFailures, istioFailures)
+		return ptr.Deref(o.LocalFailures, istioFailures)
 	}
 
 	// Failed connections count for both other thresholds, so the lower of the enabled ones ejects.

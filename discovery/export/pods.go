@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
@@ -54,8 +55,8 @@ func (in *serviceState) bypassTopology(record *discovery.Service, r *report) {
 	}
 
 	spec := &in.Service.Spec
-	distribution := deref(spec.TrafficDistribution, "")
-	isNodeOnly := deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal
+	distribution := ptr.Deref(spec.TrafficDistribution, "")
+	isNodeOnly := ptr.Deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal
 	if isNodeOnly || distribution == corev1.ServiceTrafficDistributionPreferSameNode {
 		groups, isCut := in.servingPodGroups()
 		if isCut {
@@ -90,12 +91,12 @@ type podFilter func(discoveryv1.EndpointConditions, netip.Addr) bool
 // Isthmus's health checks.
 func (in *serviceState) isReadyPod(c discoveryv1.EndpointConditions, addr netip.Addr) bool {
 	i, found := slices.BinarySearchFunc(in.endpoints, addr, func(e endpoint, a netip.Addr) int { return e.Addr.Compare(a) })
-	return found && in.endpoints[i].Ready && deref(c.Ready, true)
+	return found && in.endpoints[i].Ready && ptr.Deref(c.Ready, true)
 }
 
 // isTerminatingPod accepts the Pods that are terminating, but still serve.
 func isTerminatingPod(c discoveryv1.EndpointConditions, _ netip.Addr) bool {
-	return deref(c.Serving, true) && deref(c.Terminating, false)
+	return ptr.Deref(c.Serving, true) && ptr.Deref(c.Terminating, false)
 }
 
 // podGroups returns the accepted local Pods in the Service's primary IP family, with a group for each slice. isCut reports
@@ -142,8 +143,8 @@ func (in *serviceState) slicePorts(slice *discoveryv1.EndpointSlice) []uint16 {
 	numbers := make([]uint16, len(in.ports))
 	for i, p := range in.ports {
 		for _, target := range slice.Ports {
-			if deref(target.Name, "") == p.specName && transports[deref(target.Protocol, "")] == p.Protocol {
-				numbers[i] = uint16(deref(target.Port, 0))
+			if ptr.Deref(target.Name, "") == p.specName && transports[ptr.Deref(target.Protocol, "")] == p.Protocol {
+				numbers[i] = uint16(ptr.Deref(target.Port, 0))
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/cut"
@@ -83,7 +84,7 @@ func (in *serviceState) readPort(kind discovery.Kind, p *corev1.ServicePort, r *
 		servicePort: servicePort,
 	}
 	out.noBackend = !in.checkBackend(kind, p, r)
-	if app := deref(p.AppProtocol, ""); app != "" && discovery.ValidQualifiedName(app) == nil {
+	if app := ptr.Deref(p.AppProtocol, ""); app != "" && discovery.ValidQualifiedName(app) == nil {
 		out.AppProtocol = app
 	}
 	if isPortNumber(p.NodePort) {
@@ -105,9 +106,9 @@ func (in *serviceState) targetPorts(p *corev1.ServicePort) map[uint16]int {
 		isOnlyPort := len(slice.Ports) == 1 && len(in.Service.Spec.Ports) == 1
 		for i := range slice.Ports {
 			target := &slice.Ports[i]
-			number := deref(target.Port, 0)
-			hasName := isOnlyPort || deref(target.Name, "") == p.Name
-			hasProtocol := cmp.Or(deref(target.Protocol, ""), corev1.ProtocolTCP) == cmp.Or(p.Protocol, corev1.ProtocolTCP)
+			number := ptr.Deref(target.Port, 0)
+			hasName := isOnlyPort || ptr.Deref(target.Name, "") == p.Name
+			hasProtocol := cmp.Or(ptr.Deref(target.Protocol, ""), corev1.ProtocolTCP) == cmp.Or(p.Protocol, corev1.ProtocolTCP)
 			if isPortNumber(number) && hasName && hasProtocol {
 				counts[uint16(number)] += len(slice.Endpoints)
 			}
@@ -133,7 +134,7 @@ func (in *serviceState) portsMatchTargets() bool {
 // checkBackend reports whether endpoints serve a Service port, and adds a problem if not. kube-proxy matches the port in
 // EndpointSlices by name only.
 func (in *serviceState) checkBackend(kind discovery.Kind, p *corev1.ServicePort, r *report) (hasBackend bool) {
-	hasName := func(target discoveryv1.EndpointPort) bool { return deref(target.Name, "") == p.Name }
+	hasName := func(target discoveryv1.EndpointPort) bool { return ptr.Deref(target.Name, "") == p.Name }
 	hasEndpoints := false
 	for _, slice := range in.Slices {
 		if len(slice.Endpoints) == 0 || len(slice.Ports) == 0 {

@@ -7,6 +7,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -99,7 +100,7 @@ func (backend hostBackend) reachesTunnel(svc *corev1.Service, all []*discoveryv1
 		return false
 	}
 
-	isPort := func(p discoveryv1.EndpointPort) bool { return deref(p.Name, "") == svc.Spec.Ports[i].Name }
+	isPort := func(p discoveryv1.EndpointPort) bool { return ptr.Deref(p.Name, "") == svc.Spec.Ports[i].Name }
 	return slices.ContainsFunc(all, func(s *discoveryv1.EndpointSlice) bool {
 		listsTunnel := s != nil && IsImportSlice(s) && !IsBackendCopy(s) // a copy lists local Pods: see import.go
 		return listsTunnel && slices.ContainsFunc(s.Ports, isPort) && hasServingEndpoint(s)
@@ -110,7 +111,7 @@ func (backend hostBackend) reachesTunnel(svc *corev1.Service, all []*discoveryv1
 // Ready alone is always true.
 func hasServingEndpoint(slice *discoveryv1.EndpointSlice) bool {
 	return slices.ContainsFunc(slice.Endpoints, func(e discoveryv1.Endpoint) bool {
-		return deref(e.Conditions.Ready, true) && deref(e.Conditions.Serving, true)
+		return ptr.Deref(e.Conditions.Ready, true) && ptr.Deref(e.Conditions.Serving, true)
 	})
 }
 

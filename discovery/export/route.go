@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
@@ -105,7 +107,7 @@ func (in *serviceState) backendPorts(route *Route) (portIndexes []int, hasSkippe
 				continue
 			}
 			const noPortName = "" // a route refers to a port only by its number
-			if index := findPort(in.ports, deref(ref.Port, 0), noPortName, protocol); index >= 0 {
+			if index := findPort(in.ports, ptr.Deref(ref.Port, 0), noPortName, protocol); index >= 0 {
 				indexes[index] = true
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
@@ -186,7 +187,7 @@ func (in *serviceState) followsSelector(slice *discoveryv1.EndpointSlice) bool {
 
 // getsNoTraffic reports whether an endpoint is neither ready nor serving, and the Service does not use such endpoints.
 func (in *serviceState) getsNoTraffic(e *discoveryv1.Endpoint) bool {
-	isUp := deref(e.Conditions.Ready, true) || deref(e.Conditions.Serving, true)
+	isUp := ptr.Deref(e.Conditions.Ready, true) || ptr.Deref(e.Conditions.Serving, true)
 	return !isUp && !in.Service.Spec.PublishNotReadyAddresses
 }
 

@@ -140,7 +140,7 @@ func compileDistribute(d Distribute) distribution {
 	rule.from, _ = ParsePattern(d.From)
 	for text, weight := range d.To {
 		pattern, _ := ParsePattern(text)
-		rule.to = append(rule.to, destination{pattern, weight, fmt.Sprintf("%s: %d", truncate(text), weight)})
+		rule.to = append(rule.to, destination{pattern, weight, fmt.Sprintf("%.64s: %d", text, weight)}) // it must fit into a TXT string
 	}
 
 	// Pick's range is divided in this order, so the order must not be the map's.
@@ -148,15 +148,6 @@ func compileDistribute(d Distribute) distribution {
 		return cmp.Or(cmp.Compare(b.pattern.specificity(), a.pattern.specificity()), cmp.Compare(a.text, b.text))
 	})
 	return rule
-}
-
-// truncate shortens text to fit into a TXT string, which has at most 255 bytes.
-func truncate(text string) string {
-	const maxLength = 64
-	if len(text) > maxLength {
-		return text[:maxLength] + "..."
-	}
-	return text
 }
 
 // spillBelow returns the percentage of ready endpoints that a tier needs to keep all of its traffic.

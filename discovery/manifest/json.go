@@ -57,20 +57,20 @@ func (r *jsonReader) readValue(depth int) (*yaml.Node, error) {
 		return nil, yamlfile.TooDeep(r.line)
 	}
 
-	if kind := token.Kind(); kind == '{' || kind == '[' {
-		return r.readCollection(kind, depth)
+	// The library resolves the tags. Without quotes, JSON's scalars mean the same in YAML.
+	n := &yaml.Node{Kind: yaml.MappingNode, Line: r.line}
+	switch token.Kind() {
+	case '{':
+	case '[':
+		n.Kind = yaml.SequenceNode
+	case '"':
+		return &yaml.Node{Kind: yaml.ScalarNode, Line: r.line, Value: token.String(), Style: yaml.DoubleQuotedStyle}, nil
+	default:
+		return &yaml.Node{Kind: yaml.ScalarNode, Line: r.line, Value: token.String()}, nil
 	}
-	return scalarNode(token, r.line), nil
-}
 
-// readCollection reads the rest of an object or an array. In the node of an object, keys and values alternate.
-func (r *jsonReader) readCollection(opening jsontext.Kind, depth int) (*yaml.Node, error) {
-	n := &yaml.Node{Kind: yaml.MappingNode, Tag: "!!map", Line: r.line}
-	if opening == '[' {
-		n.Kind, n.Tag = yaml.SequenceNode, "!!seq"
-	}
-
-	for !r.isAtClosingBracket() {
+	// In the node of an object, keys and values alternate. After an error in PeekKind, the next read returns it.
+	for r.decoder.PeekKind() != '}' && r.decoder.PeekKind() != ']' {
 		child, err := r.readValue(depth + 1)
 		if err != nil {
 			return nil, err
@@ -78,13 +78,8 @@ func (r *jsonReader) readCollection(opening jsontext.Kind, depth int) (*yaml.Nod
 		n.Content = append(n.Content, child)
 	}
 
-	_, err := r.readToken() // the closing bracket
+	_, err = r.readToken() // the closing bracket
 	return n, err
-}
-
-func (r *jsonReader) isAtClosingBracket() bool {
-	next := r.decoder.PeekKind() // after an error, the next read returns it
-	return next == '}' || next == ']'
 }
 
 func (r *jsonReader) readToken() (jsontext.Token, error) {
@@ -100,23 +95,4 @@ func (r *jsonReader) readToken() (jsontext.Token, error) {
 		return token, syntax.Err // without its byte offset, because the caller names the line
 	}
 	return token, err
-}
-
-// scalarNode returns the node for a string, a number, a Boolean or null.
-func scalarNode(token jsontext.Token, line int) *yaml.Node {
-	n := &yaml.Node{Kind: yaml.ScalarNode, Line: line, Value: token.String()}
-	switch token.Kind() {
-	case '"':
-		n.Tag, n.Style = "!!str", yaml.DoubleQuotedStyle
-	case 'n':
-		n.Tag = "!!null"
-	case 't', 'f':
-		n.Tag = "!!bool"
-	default: // a number
-		n.Tag = "!!int"
-		if strings.ContainsAny(n.Value, ".eE") {
-			n.Tag = "!!float"
-		}
-	}
-	return n
 }

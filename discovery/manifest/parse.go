@@ -100,7 +100,7 @@ func readHeader(n *yaml.Node) *header {
 
 // textOf returns the text of a scalar, and "" for anything else.
 func textOf(n *yaml.Node) string {
-	if n == nil || n.Tag == "!!null" {
+	if n == nil || n.ShortTag() == "!!null" {
 		return ""
 	}
 	return n.Value
@@ -232,7 +232,7 @@ func (p *parser) decodeObject(n *yaml.Node, gvk schema.GroupVersionKind) *object
 
 // toJSON returns a document as JSON, which the Kubernetes types decode. It returns nil after recording errors.
 func (p *parser) toJSON(n *yaml.Node) []byte {
-	if err := yamlfile.CheckKeys(n, yamlfile.RefuseRepeats); err != nil {
+	if err := yamlfile.CheckKeys(n); err != nil {
 		p.errorf(err.Line, "%s", err)
 		return nil
 	}

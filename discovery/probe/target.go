@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // Target is an address to check, or a host name that stands for all of its addresses.
@@ -62,21 +63,10 @@ func (t *Target) compare(o *Target) int {
 	}
 	return cmp.Or(
 		cmp.Compare(t.Check, o.Check), strings.Compare(t.ServerName, o.ServerName), strings.Compare(t.Path, o.Path),
-		strings.Compare(t.Queue, o.Queue), compareBools(t.Secure, o.Secure), compareBools(t.Tunnel, o.Tunnel),
-		compareBools(t.AnyStatus, o.AnyStatus), compareBools(t.FollowsRedirect, o.FollowsRedirect),
-		compareBools(t.PublicOnly, o.PublicOnly),
+		strings.Compare(t.Queue, o.Queue), order.FalseFirst(t.Secure, o.Secure), order.FalseFirst(t.Tunnel, o.Tunnel),
+		order.FalseFirst(t.AnyStatus, o.AnyStatus), order.FalseFirst(t.FollowsRedirect, o.FollowsRedirect),
+		order.FalseFirst(t.PublicOnly, o.PublicOnly),
 	)
-}
-
-// compareBools puts false first.
-func compareBools(x, y bool) int {
-	switch {
-	case x == y:
-		return 0
-	case y:
-		return -1
-	}
-	return 1
 }
 
 // Status is what is known of a target.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -149,11 +150,11 @@ func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult
 		return untested("its tunnel has reached a connection limit: try again")
 	case err != nil:
 		return report.ProbeResult{
-			Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: printable(link.WithoutPorts(err).Error()),
+			Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: finding.Printable(link.WithoutPorts(err).Error()),
 		}
 	}
 	return report.ProbeResult{
-		Probe: probe, Tested: true, Obstacle: obstacleInResponse(response), Checked: response.Checked, Detail: printable(response.Reason),
+		Probe: probe, Tested: true, Obstacle: obstacleInResponse(response), Checked: response.Checked, Detail: finding.Printable(response.Reason),
 	}
 }
 
@@ -170,14 +171,4 @@ func obstacleInResponse(response link.Response) serving.Obstacle {
 		return serving.Refusing
 	}
 	return serving.Silent
-}
-
-// printable replaces control characters in a text that a remote cluster may have written.
-func printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return ' '
-	}, text)
 }

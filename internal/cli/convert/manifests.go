@@ -126,7 +126,7 @@ func keepValues(node *yaml.Node) {
 }
 
 func decodeService(node *yaml.Node) (*corev1.Service, error) {
-	if err := yamlfile.CheckKeys(node, yamlfile.RefuseRepeats); err != nil {
+	if err := yamlfile.CheckKeys(node); err != nil {
 		return nil, err
 	}
 

@@ -118,7 +118,7 @@ func ReadInvitation(file string) (*Invitation, error) {
 
 	documents, yamlErr := yamlfile.Parse(text)
 	if len(documents) > 0 {
-		yamlErr = yamlfile.CheckKeys(documents[0], yamlfile.RefuseRepeats)
+		yamlErr = yamlfile.CheckKeys(documents[0])
 	}
 	if yamlErr != nil {
 		return nil, fmt.Errorf("%w. If it is truncated, copy the complete output of `isthmus invite`", config.InFile(file, yamlErr))

@@ -7,6 +7,7 @@
 package routedsvc
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -75,9 +76,4 @@ func TargetOf(p corev1.ServicePort) intstr.IntOrString {
 }
 
 // protocolOf has the API server's default, for manifests.
-func protocolOf(p corev1.ServicePort) corev1.Protocol {
-	if p.Protocol == "" {
-		return corev1.ProtocolTCP
-	}
-	return p.Protocol
-}
+func protocolOf(p corev1.ServicePort) corev1.Protocol { return cmp.Or(p.Protocol, corev1.ProtocolTCP) }

@@ -12,6 +12,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/ptr"
 )
 
@@ -30,11 +31,11 @@ func Ends(before, after, other *discoveryv1.EndpointSlice) bool {
 		return false
 	}
 
-	addresses := common(addressesOf(before), addressesOf(other))
-	ports := common(portsOf(before), portsOf(other))
+	addresses := addressesOf(before).Intersection(addressesOf(other))
+	ports := portsOf(before).Intersection(portsOf(other))
 	remaining := 0
 	if after != nil {
-		remaining = len(common(addresses, addressesOf(after))) * len(common(ports, portsOf(after)))
+		remaining = len(addresses.Intersection(addressesOf(after))) * len(ports.Intersection(portsOf(after)))
 	}
 	return remaining < len(addresses)*len(ports)
 }
@@ -44,26 +45,18 @@ type port struct {
 	protocol corev1.Protocol
 }
 
-func portsOf(slice *discoveryv1.EndpointSlice) map[port]bool {
-	all := map[port]bool{}
+func portsOf(slice *discoveryv1.EndpointSlice) sets.Set[port] {
+	all := sets.Set[port]{}
 	for _, p := range slice.Ports {
-		all[port{ptr.Deref(p.Port, 0), ptr.Deref(p.Protocol, corev1.ProtocolTCP)}] = true
+		all.Insert(port{ptr.Deref(p.Port, 0), ptr.Deref(p.Protocol, corev1.ProtocolTCP)})
 	}
 	return all
 }
 
-func addressesOf(slice *discoveryv1.EndpointSlice) map[string]bool {
-	all := map[string]bool{}
+func addressesOf(slice *discoveryv1.EndpointSlice) sets.Set[string] {
+	all := sets.Set[string]{}
 	for _, e := range slice.Endpoints {
-		for _, address := range e.Addresses {
-			all[address] = true
-		}
+		all.Insert(e.Addresses...)
 	}
 	return all
-}
-
-func common[T comparable](a, b map[T]bool) map[T]bool {
-	both := maps.Clone(a)
-	maps.DeleteFunc(both, func(one T, _ bool) bool { return !b[one] })
-	return both
 }

@@ -49,7 +49,7 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 	}
 
 	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
-	return bytes.ReplaceAll(text, []byte("\ufeff"), nil), err // joined files have further marks
+	return bytes.ReplaceAll(text, []byte("\n\ufeff"), []byte("\n")), err // joined files have further marks
 }
 
 // TooLargeError is the limit that a text exceeds, in bytes.

@@ -32,17 +32,18 @@ func TestReadFileHasALimit(t *testing.T) {
 func FuzzRead(f *testing.F) {
 	f.Add("a: b\r\n", "größe: 😀")
 	f.Add("", "a")
+	f.Add("pass\ufeffword", "")
 	f.Add("caf\xe9", "\xff\xfea")
 	f.Fuzz(func(t *testing.T, first, second string) {
 		const limit = 1 << 30
-		got, err := textfile.Read(strings.NewReader("#"+first+second), limit)
+		got, err := textfile.Read(strings.NewReader("#"+first+"\n"+second), limit)
 		require.NoError(t, err)
-		want := strings.ReplaceAll("#"+first+second, "\ufeff", "")
+		want := strings.ReplaceAll("#"+first+"\n"+second, "\n\ufeff", "\n")
 		require.Equal(t, want, string(got))
 
 		_, err = textfile.Read(strings.NewReader(second), limit)
 		require.NoError(t, err)
-		if !utf8.ValidString(first) || !utf8.ValidString(second) {
+		if !utf8.ValidString(first) || !utf8.ValidString(second) || strings.HasPrefix(second, "\ufeff") {
 			return
 		}
 
@@ -50,7 +51,7 @@ func FuzzRead(f *testing.F) {
 			unicode.UTF8BOM, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
 		} {
 			var joined strings.Builder
-			for _, text := range []string{"#" + first, second} {
+			for _, text := range []string{"#" + first + "\n", second} {
 				file, err := e.NewEncoder().String(text)
 				require.NoError(t, err)
 				joined.WriteString(file)

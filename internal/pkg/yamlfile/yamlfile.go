@@ -103,31 +103,27 @@ func (b *Budget) spend(n *yaml.Node, line, depth int) *Error {
 	return nil
 }
 
-// Repeats says what a repeated key means.
-type Repeats bool
-
-// The meanings of a repeated key.
-const (
-	RefuseRepeats Repeats = true
-	LastWins      Repeats = false // as in Helm
-)
-
 // CheckKeys refuses a mapping at or below a node that has too many keys, or a repeated one.
-func CheckKeys(n *yaml.Node, repeats Repeats) *Error {
-	n = resolve(n)
-	if n.Kind == yaml.MappingNode && len(n.Content) > 2*maxKeys {
-		return &Error{n.Line, fmt.Sprintf("a mapping has more than %d keys: remove some", maxKeys)}
-	}
-	if repeats == RefuseRepeats {
-		if err := cmp.Or(FindRepeat(n), findLateMerge(n)); err != nil {
-			return err
-		}
-	}
+func CheckKeys(n *yaml.Node) *Error { return walk(n, countKeys, FindRepeat, findLateMerge) }
 
-	for _, child := range n.Content {
-		if err := CheckKeys(child, repeats); err != nil {
-			return err
-		}
+// LimitKeys is CheckKeys for a format in which the last of equal keys wins.
+func LimitKeys(n *yaml.Node) *Error { return walk(n, countKeys) }
+
+// walk returns the first error of the checks, for the mappings at and below a node.
+func walk(n *yaml.Node, checks ...func(*yaml.Node) *Error) (err *Error) {
+	n = resolve(n)
+	for i := 0; err == nil && n.Kind == yaml.MappingNode && i < len(checks); i++ {
+		err = checks[i](n)
+	}
+	for i := 0; err == nil && i < len(n.Content); i++ {
+		err = walk(n.Content[i], checks...)
+	}
+	return err
+}
+
+func countKeys(n *yaml.Node) *Error {
+	if len(n.Content) > 2*maxKeys {
+		return &Error{n.Line, fmt.Sprintf("a mapping has more than %d keys: remove some", maxKeys)}
 	}
 	return nil
 }
@@ -148,7 +144,7 @@ func FindRepeat(n *yaml.Node) *Error {
 // findLateMerge returns an error if a mapping merges (<<) a key that it already has. YAML keeps the first value, and Kubernetes the last.
 func findLateMerge(n *yaml.Node) *Error {
 	at := slices.IndexFunc(n.Content, func(child *yaml.Node) bool { return child.Tag == "!!merge" })
-	if n.Kind != yaml.MappingNode || at <= 0 {
+	if at <= 0 {
 		return nil
 	}
 

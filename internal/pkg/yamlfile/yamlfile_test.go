@@ -6,15 +6,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/isthmus-dns/isthmus/internal/pkg/yamlfile"
 )
 
 // check returns the first error as "LINE: TEXT", or "".
-func check(text string, repeats yamlfile.Repeats) string {
+func check(text string, checkKeys func(*yaml.Node) *yamlfile.Error) string {
 	documents, err := yamlfile.Parse([]byte(text))
 	for i := 0; err == nil && i < len(documents); i++ {
-		err = yamlfile.CheckKeys(documents[i], repeats)
+		err = checkKeys(documents[i])
 	}
 	if err == nil {
 		return ""
@@ -59,13 +60,13 @@ func TestErrors(t *testing.T) {
 		{"merge after a key", "- &a {b: 1}\n- {c: 2, <<: *a}\n- {b: 2, <<: *a}\n", `^3: key "b" is given again`},
 		{"repeated key", "a:\n- b: 1\n  'b': 2\n", `^3: key "b" is already given in line 2`},
 	} {
-		t.Run(tt.name, func(t *testing.T) { require.Regexp(t, tt.want, check(tt.text, yamlfile.RefuseRepeats)) })
+		t.Run(tt.name, func(t *testing.T) { require.Regexp(t, tt.want, check(tt.text, yamlfile.CheckKeys)) })
 	}
 }
 
 func TestLastKeyWins(t *testing.T) {
-	require.Empty(t, check("a: 1\na: 2\n", yamlfile.LastWins))
-	require.Contains(t, check(strings.Repeat("a: 1\n", 2001), yamlfile.LastWins), "more than 2000 keys")
+	require.Empty(t, check("a: 1\na: 2\n", yamlfile.LimitKeys))
+	require.Contains(t, check(strings.Repeat("a: 1\n", 2001), yamlfile.LimitKeys), "more than 2000 keys")
 }
 
 func TestFieldsFollowMerges(t *testing.T) {
@@ -87,7 +88,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("a: &a {b: [1, 2]}\nc: {<<: *a}\n---\n? x\n: y\n")
 	f.Add("a:\n\tb: *c\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		if problem := check(text, yamlfile.RefuseRepeats); problem != "" {
+		if problem := check(text, yamlfile.CheckKeys); problem != "" {
 			require.NotContains(t, problem, "\n")
 			require.Less(t, len(problem), 1000)
 			return

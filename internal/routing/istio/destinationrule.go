@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 )
 
 // maxSubsetLabels bounds the work for each endpoint and subset.
@@ -158,7 +159,7 @@ func Subsets(rules []*DestinationRule) (all []export.SubsetSelector) {
 
 // byPrecedence orders the rules for a single service first, then those with a name in a zone, and then the older ones.
 func byPrecedence(x, y *DestinationRule) int {
-	return cmp.Or(falseFirst(x.host.service == "", y.host.service == ""), falseFirst(x.host.form == formOrdinary, y.host.form == formOrdinary),
+	return cmp.Or(order.FalseFirst(x.host.service == "", y.host.service == ""), order.FalseFirst(x.host.form == formOrdinary, y.host.form == formOrdinary),
 		byAge(&x.ObjectMeta, &y.ObjectMeta))
 }
 

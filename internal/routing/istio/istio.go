@@ -111,14 +111,3 @@ func (j *judgement) isKnown(service discovery.Key) bool {
 func byAge(x, y *metav1.ObjectMeta) int {
 	return cmp.Or(x.CreationTimestamp.Compare(y.CreationTimestamp.Time), cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.Name, y.Name))
 }
-
-// falseFirst compares two flags.
-func falseFirst(x, y bool) int {
-	switch {
-	case x == y:
-		return 0
-	case y:
-		return -1
-	}
-	return 1
-}

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 )
 
@@ -59,7 +60,7 @@ func (j *judgement) applyPolicies(all []policy) []export.RoutingRule {
 // others. In a namespace, the wildcard comes first, and then the older ones.
 func sortByTurn(all []policy) {
 	slices.SortFunc(all, func(x, y policy) int {
-		return cmp.Or(falseFirst(x.host.service != "", y.host.service != ""), byAge(&x.ObjectMeta, &y.ObjectMeta))
+		return cmp.Or(order.FalseFirst(x.host.service != "", y.host.service != ""), byAge(&x.ObjectMeta, &y.ObjectMeta))
 	})
 	turns, taken := map[*Use]int{}, map[string]int{}
 	for _, p := range all {

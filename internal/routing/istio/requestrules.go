@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/order"
 	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 )
 
@@ -268,7 +269,7 @@ func (j *judgement) placeSubset(d *httprule.Destination, service discovery.Key) 
 
 // withoutConflicts keeps one binding for each name. The oldest wins, but an ordinary host never displaces another form.
 func withoutConflicts(all []binding) (kept []binding) {
-	slices.SortStableFunc(all, func(x, y binding) int { return falseFirst(x.isOrdinary(), y.isOrdinary()) })
+	slices.SortStableFunc(all, func(x, y binding) int { return order.FalseFirst(x.isOrdinary(), y.isOrdinary()) })
 	owners := map[[2]string]binding{}
 	for _, b := range all {
 		name := [2]string{b.rules.Service, b.rules.Alias}

@@ -56,24 +56,29 @@ func (c *Client) Gateways(ctx context.Context) (Checks, error) {
 
 // Services returns all services of a namespace ("" for all), following pagination.
 func (c *Client) Services(ctx context.Context, namespace string) ([]Service, error) {
-	all := []Service{}
-	query := url.Values{}
+	return getAll(ctx, c, "/api/v1/services", namespace, func(p *Services) ([]Service, string) { return p.Services, p.Next })
+}
+
+// getAll follows the pages of a list. open returns the items of a page, and where the next one begins.
+func getAll[P, T any](ctx context.Context, c *Client, path, namespace string, open func(*P) ([]T, string)) ([]T, error) {
+	all, query := []T{}, url.Values{}
 	if namespace != "" {
 		query.Set("namespace", namespace)
 	}
 	for {
-		var p Services
-		if err := c.get(ctx, "/api/v1/services", query, &p); err != nil {
+		var page P
+		if err := c.get(ctx, path, query, &page); err != nil {
 			return nil, err
 		}
-		all = append(all, p.Services...)
-		if p.Next == "" {
+		items, next := open(&page)
+		all = append(all, items...)
+		if next == "" {
 			return all, nil
 		}
-		if p.Next <= query.Get("after") {
+		if next <= query.Get("after") {
 			return nil, errors.New("the watcher's pagination does not advance")
 		}
-		query.Set("after", p.Next)
+		query.Set("after", next)
 	}
 }
 

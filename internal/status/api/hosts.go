@@ -73,21 +73,7 @@ type HostSight struct {
 
 // Hosts returns all published hosts of a namespace ("" for all), following pagination.
 func (c *Client) Hosts(ctx context.Context, namespace string) ([]Host, error) {
-	all, query := []Host{}, url.Values{"namespace": {namespace}}
-	for {
-		var p Hosts
-		if err := c.get(ctx, "/api/v1/hosts", query, &p); err != nil {
-			return nil, err
-		}
-		all = append(all, p.Hosts...)
-		if p.Next == "" {
-			return all, nil
-		}
-		if p.Next <= query.Get("after") {
-			return nil, errors.New("the watcher's pagination does not advance")
-		}
-		query.Set("after", p.Next)
-	}
+	return getAll(ctx, c, "/api/v1/hosts", namespace, func(p *Hosts) ([]Host, string) { return p.Hosts, p.Next })
 }
 
 // Host returns a page with the host of that name, or with none.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
@@ -163,19 +164,12 @@ func (c *acceptedConn) exchangeRequest(ctx context.Context, r *wire.Request) err
 	return refusalIn(c.response, c.via)
 }
 
-// refusalIn returns the refusal in a response, or nil. A remote cluster has written the text, so only printable ASCII is kept.
+// refusalIn returns the refusal in a response, or nil. A remote cluster has written the text, so it is made printable.
 func refusalIn(r *wire.Response, via Hop) error {
 	if r.GetRefusal() == "" {
 		return nil
 	}
-	return refusal{via.Relay, strings.Map(printable, r.GetRefusal())}
-}
-
-func printable(r rune) rune {
-	if r < ' ' || r > '~' {
-		return '?'
-	}
-	return r
+	return refusal{via.Relay, finding.Printable(r.GetRefusal())}
 }
 
 // tlsConfig sends the real host name as SNI, because firewalls and ingress proxies select by that.

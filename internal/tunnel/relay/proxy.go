@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/textfile"
 )
 
 // This file opens TCP connections to relays, directly or through an HTTP proxy. A private cluster, which has only outbound
@@ -271,12 +272,9 @@ func (p Proxy) withPassword(user *url.Userinfo) (*url.Userinfo, error) {
 	return url.UserPassword(user.Username(), password), nil
 }
 
-// Password reads the password file. After a byte order mark, as Windows writes it, the file may be UTF-16.
+// Password reads the password file.
 func (p Proxy) Password() (string, error) {
-	text, err := os.ReadFile(p.PasswordFile)
-	if err == nil {
-		text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
-	}
+	text, err := textfile.ReadFile(p.PasswordFile, 1<<20) // what a Secret holds
 	if err != nil {
 		return "", err
 	}

@@ -68,7 +68,7 @@ func decode(text []byte) (map[string]any, []*yamlnode.Node, *yamlfile.Error) {
 		if n.Kind != yamlnode.MappingNode && n.Tag != "!!null" { // it may be a key or a password file
 			return nil, nil, &yamlfile.Error{Line: n.Line, Text: "want fields, got text or a list"}
 		}
-		if err := yamlfile.CheckKeys(n, yamlfile.LastWins); err != nil {
+		if err := yamlfile.LimitKeys(n); err != nil {
 			return nil, nil, err
 		}
 	}
