@@ -27,8 +27,7 @@
 //
 // Start at [Build], whose [Input] and [Options] are in input.go. declared.go decides whether a Service is exported.
 // annotation.go, endpoint.go and port.go read the Service, gateway.go finds its path, and report.go collects findings.
-// The other entry points are [BuildEntries] for ServiceEntries, [BuildHosts] for published hosts,
-// [GatewaySets], and [RoutingRules] for DestinationRules.
+// The other entry points are [BuildEntries] for ServiceEntries, [BuildHosts] for published hosts, and [GatewaySets].
 //
 // A new annotation is an entry of `annotations`, and a new source of gateways is an entry of `gatewaySources`.
 package export

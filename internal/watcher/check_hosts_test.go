@@ -218,7 +218,7 @@ func TestCheckReportsPublishedObjectsThatAreInvalid(t *testing.T) {
 		"Ingress port in quotes": {
 			annotated(ingressV1, "Ingress", "web", `"true"`,
 				"spec: {rules: [{http: {paths: [{backend: {service: {port:\n{number: '80'}}}}]}}]}"),
-			"a.yaml:2: field spec.rules.http.paths.backend.service.port.number: is a string, want int32 (remove the quotes)",
+			"a.yaml:2: field spec.rules[0].http.paths[0].backend.service.port.number: is a string, want int32 (remove the quotes)",
 		},
 		"full-width kind": {annotated(gatewayV1, "ＨＴＴＰＲｏｕｔｅ", "api", `"true"`, apiRouteSpec), "does not exist in " + gatewayV1},
 	} {

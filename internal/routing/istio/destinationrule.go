@@ -2,8 +2,6 @@ package istio
 
 import (
 	"cmp"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -54,7 +52,7 @@ func ReadDestinationRule(object metav1.ObjectMeta, spec any, zones []string) *De
 	}
 	r.omitted = p.summary()
 	for i := range r.omitted {
-		if o := &r.omitted[i]; o.part == partField { // the rest applies as it is written
+		if o := &r.omitted[i]; o.part == partField || o.part == partOutliers { // the rest applies as it is written
 			o.Severity = finding.Note
 		}
 	}
@@ -112,31 +110,46 @@ func (p *parser) trafficPolicy(f field, h host) *locality.Override {
 	p.object(f.get("outlierDetection"), "baseEjectionTime", "consecutive5xxErrors", "consecutiveErrors", "consecutiveGatewayErrors",
 		"consecutiveLocalOriginFailures", "splitExternalLocalOriginErrors", "maxEjectionPercent", "minHealthPercent")
 
-	// Package export converts the settings, for a name in the default zone.
 	_, name := h.service.Split()
-	spec := map[string]any{"host": cmp.Or(name, "*") + "." + h.namespace + "." + export.DefaultZone, "trafficPolicy": f.value}
-	text, _ := json.Marshal(map[string]any{"spec": spec}) // it has come from JSON
-	typed := &export.DestinationRule{ObjectMeta: metav1.ObjectMeta{Namespace: h.namespace}}
-	if wrongType, ok := errors.AsType[*json.UnmarshalTypeError](json.Unmarshal(text, typed)); ok {
-		p.succeeds(partPolicy, func() {
-			p.problem(f, "is invalid: %.80s is %.40s, want %s", wrongType.Field, wrongType.Value, wrongType.Type.Kind())
-		})
-		return nil
+	policy := locality.Override{Match: h.namespace + "/" + cmp.Or(name, "*")}
+	policy.Outliers = p.outliers(f.get("outlierDetection"))
+	isValid := p.succeeds(partPolicy, func() { policy.Distribute, policy.Failover = p.localities(setting) })
+	if len(setting.get("failoverPriority").items()) > 0 && setting.get("enabled").value != false {
+		p.add(f, note(finding.RuleInvalid, "failoverPriority is not used: failover follows zone and region, or the failover list", ""))
 	}
-	rules := export.RoutingRules([]*export.DestinationRule{typed}, &export.Options{}, func(_ *export.DestinationRule, problems, notes []string) {
-		p.succeeds(partPolicy, func() {
-			for _, text := range problems {
-				p.add(f, problem(finding.RuleInvalid, strings.TrimPrefix(text, "not used: "), ""))
-			}
-		})
-		for _, text := range notes {
-			p.add(f, note(finding.RuleInvalid, text, ""))
+
+	// Validate it as if it were in watcher.yaml. The first two segments of an error's path would locate it there.
+	isValid = isValid && p.succeeds(partPolicy, func() {
+		for _, invalid := range (&locality.Routing{Services: []locality.Override{policy}}).Validate() {
+			segments := strings.SplitN(invalid.Path, ".", 3)
+			p.add(f, problem(finding.RuleInvalid, segments[len(segments)-1]+": "+invalid.Text, ""))
 		}
 	})
-	if len(rules) == 0 {
+
+	hasEffect := policy.Distribute != nil || policy.Failover != nil || policy.Outliers != nil
+	if !isValid || !hasEffect {
 		return nil
 	}
-	return &rules[0].Override
+	return &policy
+}
+
+// localities converts a localityLbSetting.
+func (p *parser) localities(f field) (distribute []locality.Distribute, failover []locality.Failover) {
+	if enabled := f.get("enabled"); enabled.value != nil && !as[bool](p, enabled, "true or false") { // no locality is preferred
+		return []locality.Distribute{{From: "*", To: map[string]uint32{"*": 100}}}, nil
+	}
+
+	for _, item := range p.list(f.get("distribute")) {
+		to := map[string]uint32{}
+		for _, where := range p.keys(item.get("to")) {
+			to[where] = uint32(p.number(item.get("to").get(where), 100))
+		}
+		distribute = append(distribute, locality.Distribute{From: p.text(item.get("from")), To: to})
+	}
+	for _, item := range p.list(f.get("failover")) {
+		failover = append(failover, locality.Failover{From: p.text(item.get("from")), To: []string{p.text(item.get("to"))}})
+	}
+	return distribute, failover
 }
 
 // SubsetsFor returns the service that the rule defines subsets of, or "".

@@ -1,15 +1,15 @@
-package export
+package istio
 
 import (
 	"cmp"
-	"encoding/json"
-	"errors"
-	"strings"
+	"fmt"
+	"math"
 	"time"
 
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // This file converts the outlier detection of an Istio DestinationRule for the tunnel, Isthmus's proxy between clusters.
@@ -36,65 +36,67 @@ const (
 
 // outlierDetection has the used fields of Istio's type. A threshold of 0 is disabled, and nil means Istio's default.
 type outlierDetection struct {
-	DeprecatedErrors uint32  `json:"consecutiveErrors"` // stands in for ServerErrors if that is nil
-	ServerErrors     *uint32 `json:"consecutive5xxErrors"`
-	GatewayErrors    uint32  `json:"consecutiveGatewayErrors"`
-	IsSplit          bool    `json:"splitExternalLocalOriginErrors"`
-	LocalFailures    *uint32 `json:"consecutiveLocalOriginFailures"`
-	BaseEjectionTime string  `json:"baseEjectionTime"`
-
-	// These are read only to note that they have no effect.
-	MaxEjected int32 `json:"maxEjectionPercent"`
-	MinHealthy int32 `json:"minHealthPercent"`
-
-	invalid error // set if a field has the wrong type
+	DeprecatedErrors int // stands in for ServerErrors if that is nil
+	ServerErrors     *int
+	GatewayErrors    int
+	IsSplit          bool
+	LocalFailures    *int
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It keeps an error for convert to note, so that the rest of the rule still applies.
-func (o *outlierDetection) UnmarshalJSON(text []byte) error {
-	type fields outlierDetection // without this method, which would recurse
-	o.invalid = json.Unmarshal(text, (*fields)(o))
-	return nil
-}
-
-// convert returns the tunnel's settings, or nil if the outlier detection is nil or invalid.
-func (o *outlierDetection) convert(r *report) *locality.Outliers {
-	if o == nil {
-		return nil
-	}
-	if wrongType, ok := errors.AsType[*json.UnmarshalTypeError](o.invalid); ok {
-		path := strings.TrimSuffix("spec.trafficPolicy.outlierDetection."+wrongType.Field, ".")
-		r.note("outlierDetection is not used: %s is %.40s, want %s", path, wrongType.Value, wrongType.Type.Kind())
-		return nil
+// outliers returns the tunnel's settings, or nil if the outlier detection is absent or invalid.
+func (p *parser) outliers(f field) *locality.Outliers {
+	count := func(name string) *int {
+		if f.get(name).value == nil {
+			return nil
+		}
+		return new(p.number(f.get(name), math.MaxInt32))
 	}
 
-	o.noteThresholdFields(r)
-	failures := int(o.connectionThreshold())
+	var o outlierDetection
+	var ejection time.Duration
+	var limitsEjections bool
+	isValid := p.succeeds(partOutliers, func() {
+		o = outlierDetection{
+			DeprecatedErrors: ptr.Deref(count("consecutiveErrors"), 0),
+			ServerErrors:     count("consecutive5xxErrors"),
+			GatewayErrors:    ptr.Deref(count("consecutiveGatewayErrors"), 0),
+			IsSplit:          as[bool](p, f.get("splitExternalLocalOriginErrors"), "true or false"),
+			LocalFailures:    count("consecutiveLocalOriginFailures"),
+		}
+		ejection = p.ejectionTime(f.get("baseEjectionTime"))
+		limitsEjections = ptr.Deref(count("maxEjectionPercent"), 0)%100 != 0 || ptr.Deref(count("minHealthPercent"), 0) != 0
+	})
+	if _, isMapping := f.value.(map[string]any); !isMapping || !isValid {
+		return nil
+	}
+
+	remark := func(format string, args ...any) {
+		p.add(f, note(finding.RuleInvalid, fmt.Sprintf(format, args...), ""))
+	}
+	o.noteThresholdFields(remark)
+	failures := o.connectionThreshold()
 	var tolerates locality.Tolerated
 	if failures != 0 { // 0 disables ejection
-		o.noteDifferentThresholds(r)
+		o.noteDifferentThresholds(remark)
 		tolerates = o.toleratedResponses()
 	}
 
-	ejection, ok := o.ejectionTime(r)
-	if !ok {
-		return nil
+	if ejection > locality.MaxEjection {
+		remark("baseEjectionTime is limited to %s", locality.MaxEjection)
 	}
-
-	limitsEjections := o.MaxEjected%100 != 0 // neither unset nor 100
-	if limitsEjections || o.MinHealthy != 0 {
-		r.note("maxEjectionPercent and minHealthPercent are not used: an ejected cluster is still tried after all others")
+	if limitsEjections {
+		remark("maxEjectionPercent and minHealthPercent are not used: an ejected cluster is still tried after all others")
 	}
-	return &locality.Outliers{Failures: &failures, Tolerates: tolerates, Ejection: ejection}
+	return &locality.Outliers{Failures: &failures, Tolerates: tolerates, Ejection: min(ejection, locality.MaxEjection)}
 }
 
 // serverErrorThreshold returns how many 5xx responses eject, or 0 if none do.
-func (o *outlierDetection) serverErrorThreshold() uint32 {
+func (o *outlierDetection) serverErrorThreshold() int {
 	return ptr.Deref(o.ServerErrors, cmp.Or(o.DeprecatedErrors, istioFailures))
 }
 
 // connectionThreshold returns how many failed connections eject, or 0 if none do. The tunnel applies it to all failures.
-func (o *outlierDetection) connectionThreshold() uint32 {
+func (o *outlierDetection) connectionThreshold() int {
 	if o.IsSplit {
 		return ptr.Deref(o.LocalFailures, istioFailures)
 	}
@@ -122,25 +124,25 @@ func (o *outlierDetection) toleratedResponses() locality.Tolerated {
 }
 
 // noteThresholdFields notes the first field that is ignored, or that has another effect than in Istio.
-func (o *outlierDetection) noteThresholdFields(r *report) {
+func (o *outlierDetection) noteThresholdFields(remark func(string, ...any)) {
 	hasLocalFailures := o.LocalFailures != nil
 	hasDeprecated := o.DeprecatedErrors > 0
 	usesDeprecated := hasDeprecated && o.ServerErrors == nil && !o.IsSplit
 
 	switch {
 	case o.IsSplit && hasLocalFailures && *o.LocalFailures == 0:
-		r.note("consecutiveLocalOriginFailures: 0 disables ejection here, while Istio then uses %d", istioFailures)
+		remark("consecutiveLocalOriginFailures: 0 disables ejection here, while Istio then uses %d", istioFailures)
 	case usesDeprecated:
-		r.note("consecutiveErrors applies here, while Istio ignores it: write consecutive5xxErrors")
+		remark("consecutiveErrors applies here, while Istio ignores it: write consecutive5xxErrors")
 	case hasDeprecated:
-		r.note("consecutiveErrors is not used: remove it")
+		remark("consecutiveErrors is not used: remove it")
 	case hasLocalFailures && !o.IsSplit:
-		r.note("consecutiveLocalOriginFailures is not used: set splitExternalLocalOriginErrors")
+		remark("consecutiveLocalOriginFailures is not used: set splitExternalLocalOriginErrors")
 	}
 }
 
 // noteDifferentThresholds notes if Istio would eject after another number of error responses than the tunnel does.
-func (o *outlierDetection) noteDifferentThresholds(r *report) {
+func (o *outlierDetection) noteDifferentThresholds(remark func(string, ...any)) {
 	// Gateway errors are 5xx too, so a higher threshold for them is never reached.
 	serverErrors, gatewayErrors := o.serverErrorThreshold(), o.GatewayErrors
 	if serverErrors != 0 {
@@ -148,26 +150,21 @@ func (o *outlierDetection) noteDifferentThresholds(r *report) {
 	}
 
 	applied := o.connectionThreshold()
-	differs := func(threshold uint32) bool { return threshold != 0 && threshold != applied }
+	differs := func(threshold int) bool { return threshold != 0 && threshold != applied }
 	if differs(serverErrors) || differs(gatewayErrors) {
-		r.note("its thresholds differ, and %d applies to all failures: give them the same number", applied)
+		remark("its thresholds differ, and %d applies to all failures: give them the same number", applied)
 	}
 }
 
-// ejectionTime returns how long a cluster stays ejected. ok is false if baseEjectionTime is invalid.
-func (o *outlierDetection) ejectionTime(r *report) (_ time.Duration, ok bool) {
-	if o.BaseEjectionTime == "" {
-		return istioEjection, true
+// ejectionTime returns how long a cluster stays ejected.
+func (p *parser) ejectionTime(f field) time.Duration {
+	if f.value == nil || f.value == "" {
+		return istioEjection
 	}
 
-	d, err := time.ParseDuration(o.BaseEjectionTime)
+	d, err := time.ParseDuration(fmt.Sprint(f.value))
 	if err != nil || d <= 0 {
-		r.note("outlierDetection is not used: baseEjectionTime %.80q is not a duration: write one like 30s", o.BaseEjectionTime)
-		return 0, false
+		p.problem(f, "must be a duration such as 30s")
 	}
-	if d > locality.MaxEjection {
-		r.note("baseEjectionTime is limited to %s", locality.MaxEjection)
-		return locality.MaxEjection, true
-	}
-	return d, true
+	return d
 }
