@@ -9,6 +9,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
 // This file has Istio's kinds that describe services outside Kubernetes, reduced to the used fields. A ServiceEntry with
@@ -136,6 +137,12 @@ type Probe struct {
 	TimeoutSeconds      int64 `json:"timeoutSeconds"`
 	SuccessThreshold    int64 `json:"successThreshold"`
 	FailureThreshold    int64 `json:"failureThreshold"`
+}
+
+// RoutingRule is the routing that a DestinationRule sets for a service, for clients in the local cluster.
+type RoutingRule struct {
+	locality.Override
+	By string // the rule's origin, such as "DestinationRule shop/web"
 }
 
 // Claim returns the service that the ServiceEntry would be exported as, or false.

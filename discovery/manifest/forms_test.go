@@ -138,8 +138,9 @@ func TestRefusedObjectsBesideGoodOnes(t *testing.T) {
 			"apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: user}\nspec: {rules: [{http: {paths: [{backend: {serviceName: user}}]}}]}\n",
 			`user.yaml:4: unknown field "spec.rules[0].http.paths[0].backend.serviceName": did you mean service?`,
 		},
-		"a template of Helm": {"apiVersion: v1\nkind: Service\nmetadata:\n  name: {{ .Values.name }}-a\n", "user.yaml:3: did not find expected key: check the syntax from this line on"},
-		"no name":            {"apiVersion: v1\nkind: Service\nmetadata: {}\n", "user.yaml:1: Service: metadata.name is empty"},
+		"a template of Helm": {"apiVersion: v1\nkind: Service\nmetadata:\n  name: {{ .Values.name }}-a\n",
+			"user.yaml:3: did not find expected key: check the syntax from this line on"},
+		"no name": {"apiVersion: v1\nkind: Service\nmetadata: {}\n", "user.yaml:1: Service: metadata.name is empty"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -147,7 +148,7 @@ func TestRefusedObjectsBesideGoodOnes(t *testing.T) {
 			report, err := manifest.Check(dir, kube.Config{})
 			require.NoError(t, err)
 			require.Len(t, report.Problems, 1)
-			require.Equal(t, test.want, report.Problems[0].String())
+			require.Equal(t, test.want, report.Problems[0].Error())
 			start(t, dir).until("user.production=1")
 		})
 	}
@@ -174,7 +175,7 @@ func TestServicesFromGit(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, report.Problems, min(len(test.want), 1))
 			for _, part := range test.want {
-				require.Contains(t, report.Problems[0].String(), part)
+				require.Contains(t, report.Problems[0].Error(), part)
 			}
 			r := start(t, dir)
 			r.until(test.service)

@@ -5,7 +5,6 @@ import (
 	"encoding/json/jsontext"
 	"errors"
 	"io"
-	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -28,7 +27,7 @@ func parseJSON(text []byte, start int) (documents []*yaml.Node, _ *yamlfile.Erro
 	r := &jsonReader{text: text[start:], line: 1 + bytes.Count(text[:start], []byte("\n")), decoder: decoder}
 
 	for {
-		n, err := r.readValue(0)
+		n, err := r.readValue()
 		if errors.Is(err, io.EOF) {
 			return documents, nil
 		}
@@ -47,14 +46,11 @@ type jsonReader struct {
 	line    int // the line at offset
 }
 
-// readValue reads the next value. It returns io.EOF if the text ends between two documents.
-func (r *jsonReader) readValue(depth int) (*yaml.Node, error) {
+// readValue reads the next value. It returns io.EOF if the text ends between two documents. The decoder bounds the depth.
+func (r *jsonReader) readValue() (*yaml.Node, error) {
 	token, err := r.readToken()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case depth > yamlfile.MaxDepth: // this protects the stack
-		return nil, yamlfile.TooDeep(r.line)
 	}
 
 	// The library resolves the tags. Without quotes, JSON's scalars mean the same in YAML.
@@ -71,7 +67,7 @@ func (r *jsonReader) readValue(depth int) (*yaml.Node, error) {
 
 	// In the node of an object, keys and values alternate. After an error in PeekKind, the next read returns it.
 	for r.decoder.PeekKind() != '}' && r.decoder.PeekKind() != ']' {
-		child, err := r.readValue(depth + 1)
+		child, err := r.readValue()
 		if err != nil {
 			return nil, err
 		}

@@ -28,7 +28,8 @@ func (g generator) pick(choices ...string) string {
 }
 
 func (g generator) text() string {
-	return g.pick("web", "2024-01-01", "2024-01-01T10:00:00Z", "2024-1-1 1:02:03", "'yes'", `"a\tb\u00e9\x41"`, "1:30", "1.2.3", "~", "0o", "=",
+	return g.pick("web", "2024-01-01", "2024-01-01T10:00:00Z", "2024-1-1 1:02:03", "'yes'", `"a\tb\u00e9\x41"`, "1:30", "1.2.3",
+		"~", "0o", "=",
 		"a b # comment", "!!str 80", "!!binary d2Vi", "größe", "'it''s'", "|\n      a\n      b", ">-\n      a\n      b", "on", "80", "1e3")
 }
 

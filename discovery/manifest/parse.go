@@ -93,8 +93,10 @@ func readHeader(n *yaml.Node) *header {
 	}
 
 	metadata := yamlfile.Fields(fields["metadata"])
-	h.Metadata.Name, h.Metadata.Namespace = textOf(metadata["name"]), textOf(metadata["namespace"])
-	h.Metadata.Labels, h.Metadata.Annotations = textsOf(metadata["labels"]), textsOf(metadata["annotations"])
+	h.Metadata.Name = textOf(metadata["name"])
+	h.Metadata.Namespace = textOf(metadata["namespace"])
+	h.Metadata.Labels = textsOf(metadata["labels"])
+	h.Metadata.Annotations = textsOf(metadata["annotations"])
 	return h
 }
 

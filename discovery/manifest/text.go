@@ -101,5 +101,6 @@ func adjustPlainKey(key *yaml.Node) {
 	default:
 		return
 	}
-	key.Tag, key.Value = "!!str", fmt.Sprint(value)
+	key.Tag = "!!str"
+	key.Value = fmt.Sprint(value)
 }

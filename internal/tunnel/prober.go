@@ -3,10 +3,8 @@ package tunnel
 import (
 	"context"
 	"maps"
-	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"golang.org/x/time/rate"
 
@@ -154,7 +152,8 @@ func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult
 		}
 	}
 	return report.ProbeResult{
-		Probe: probe, Tested: true, Obstacle: obstacleInResponse(response), Checked: response.Checked, Detail: finding.Printable(response.Reason),
+		Probe: probe, Tested: true, Obstacle: obstacleInResponse(response), Checked: response.Checked,
+		Detail: finding.Printable(response.Reason),
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 const (
 	// maxTokens bounds the lines, commas and brackets. There are at most three nodes for each, of some 200 bytes.
 	maxTokens = 600_000
-	// MaxDepth bounds the nesting. A Kubernetes object is some 15 levels deep.
-	MaxDepth = 100
+	// maxDepth bounds the nesting. A Kubernetes object is some 15 levels deep.
+	maxDepth = 100
 	// maxExpanded bounds the size after aliases are expanded, because they can make a small text large ("billion laughs").
 	// Each node counts as 16 bytes plus its text.
 	maxExpanded = 32 << 20
@@ -34,11 +34,6 @@ type Error struct {
 }
 
 func (e *Error) Error() string { return e.Text }
-
-// TooDeep returns the error for a node beyond MaxDepth.
-func TooDeep(line int) *Error {
-	return &Error{line, fmt.Sprintf("nested deeper than %d levels: a bracket or the end of an alias may be missing", MaxDepth)}
-}
 
 // Parse returns the documents of a text. Call CheckKeys before the library decodes one.
 func Parse(text []byte) ([]*yaml.Node, *Error) {
@@ -88,8 +83,8 @@ func (b *Budget) spend(n *yaml.Node, line, depth int) *Error {
 	}
 
 	b.spent += 16 + len(n.Value)
-	if depth > MaxDepth {
-		return TooDeep(line)
+	if depth > maxDepth {
+		return &Error{line, fmt.Sprintf("nested deeper than %d levels: a bracket or the end of an alias may be missing", maxDepth)}
 	}
 	if b.spent > maxExpanded {
 		return &Error{line, fmt.Sprintf("its YAML aliases expand to more than %d MiB: inline them, and split the file", maxExpanded>>20)}
@@ -160,7 +155,8 @@ func findLateMerge(n *yaml.Node) *Error {
 // Fields returns the values of a mapping, with those that it merges (<<). Unlike the library's decoding, it takes linear time.
 // It returns none for any other node, and for nil.
 func Fields(n *yaml.Node) map[string]*yaml.Node {
-	if n = resolve(n); n == nil || n.Kind != yaml.MappingNode {
+	n = resolve(n)
+	if n == nil || n.Kind != yaml.MappingNode {
 		return nil
 	}
 
@@ -197,7 +193,8 @@ func Find(n *yaml.Node, path string) (value *yaml.Node, line int) {
 
 		switch rest, isOnPath := strings.CutPrefix(path, name); {
 		case isOnPath && rest == "":
-			value, line = resolve(next), child.Line
+			value = resolve(next)
+			line = child.Line
 		case isOnPath && (rest[0] == '.' || rest[0] == '['):
 			value, line = Find(next, strings.TrimPrefix(rest, "."))
 			line = cmp.Or(line, child.Line)
