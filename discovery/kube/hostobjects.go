@@ -58,7 +58,11 @@ func (c *controller) changedHostObjects(batch []item, isNewConfig bool) map[item
 	if len(all) == 0 {
 		return nil
 	}
-	return setOf(all)
+	changed := map[item]bool{}
+	for _, key := range all {
+		changed[key] = true
+	}
+	return changed
 }
 
 // hostKinds returns the kinds whose objects can publish host names.

@@ -3,6 +3,8 @@ package kube
 import (
 	"maps"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
@@ -11,44 +13,29 @@ import (
 
 // omissions are the records that the source has built, and the publisher leaves out. They are immutable.
 type omissions struct {
-	services  map[discovery.Key]bool
-	hosts     map[discovery.HostKey]bool
-	displaced map[discovery.HostKey]bool // the omitted hosts whose space has gone to services
+	services  sets.Set[discovery.Key]
+	hosts     sets.Set[discovery.HostKey]
+	displaced sets.Set[discovery.HostKey] // the omitted hosts whose space has gone to services
 }
 
 // SetOmitted replaces the set of records that exceed the publisher's budget. displaced is the subset of hosts whose space has
 // gone to services. SetOmitted does not block: it enqueues what has changed, and the owners get their Events later.
 func (s *Source) SetOmitted(services []discovery.Key, hosts, displaced []discovery.HostKey) {
 	c := s.controller
-	now := &omissions{services: setOf(services), hosts: setOf(hosts), displaced: setOf(displaced)}
+	now := &omissions{services: sets.New(services...), hosts: sets.New(hosts...), displaced: sets.New(displaced...)}
 	before := c.omitted.Swap(now)
 
-	for service := range before.services {
-		if !now.services[service] {
-			c.enqueueRecord(service)
-		}
-	}
-	for service := range now.services {
-		if !before.services[service] {
-			c.enqueueRecord(service)
-		}
+	for service := range before.services.SymmetricDifference(now.services) {
+		c.enqueueRecord(service)
 	}
 	if !maps.Equal(before.hosts, now.hosts) || !maps.Equal(before.displaced, now.displaced) {
 		c.queue.Add(hostsItem)
 	}
 }
 
-func setOf[T comparable](all []T) map[T]bool {
-	set := make(map[T]bool, len(all))
-	for _, member := range all {
-		set[member] = true
-	}
-	return set
-}
-
 // isOmitted reports whether the publisher leaves out a record, which may be nil.
 func (c *controller) isOmitted(record *discovery.Service) bool {
-	return record != nil && c.omitted.Load().services[record.Key()]
+	return record != nil && c.omitted.Load().services.Has(record.Key())
 }
 
 // omittedHosts returns an object's host names that the publisher leaves out, and whether all of them are displaced.
@@ -57,9 +44,9 @@ func (c *controller) omittedHosts(o *hostObject) (names []string, areDisplaced b
 	omitted := c.omitted.Load()
 	areDisplaced = true
 	for _, record := range o.built.Hosts {
-		if omitted.hosts[record.Key()] {
+		if omitted.hosts.Has(record.Key()) {
 			names = append(names, record.Name)
-			areDisplaced = areDisplaced && omitted.displaced[record.Key()]
+			areDisplaced = areDisplaced && omitted.displaced.Has(record.Key())
 		}
 	}
 	return names, areDisplaced
