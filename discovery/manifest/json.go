@@ -31,6 +31,9 @@ func parseJSON(text []byte, start int) (documents []*yaml.Node, _ *yamlfile.Erro
 		if errors.Is(err, io.EOF) {
 			return documents, nil
 		}
+		if err == nil && n.Kind == yaml.ScalarNode { // no bound counts these
+			err = errors.New("a value stands outside of any object")
+		}
 		if err != nil {
 			return documents, &yamlfile.Error{Line: r.line, Text: err.Error()}
 		}
@@ -53,14 +56,14 @@ func (r *jsonReader) readValue() (*yaml.Node, error) {
 		return nil, err
 	}
 
-	// The library resolves the tags. Without quotes, JSON's scalars mean the same in YAML.
+	// The library resolves the other tags. Without quotes, JSON's scalars mean the same in YAML.
 	n := &yaml.Node{Kind: yaml.MappingNode, Line: r.line}
 	switch token.Kind() {
 	case '{':
 	case '[':
 		n.Kind = yaml.SequenceNode
 	case '"':
-		return &yaml.Node{Kind: yaml.ScalarNode, Line: r.line, Value: token.String(), Style: yaml.DoubleQuotedStyle}, nil
+		return &yaml.Node{Kind: yaml.ScalarNode, Line: r.line, Value: token.String(), Tag: "!!str", Style: yaml.DoubleQuotedStyle}, nil
 	default:
 		return &yaml.Node{Kind: yaml.ScalarNode, Line: r.line, Value: token.String()}, nil
 	}

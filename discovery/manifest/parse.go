@@ -148,6 +148,14 @@ func (p *parser) parseDocument(n *yaml.Node) {
 		return
 	}
 
+	items := yamlfile.Fields(n)["items"]
+	lacksItems := items == nil && head.Kind == "List"
+	hasOneItem := items != nil && items.Kind == yaml.MappingNode && strings.HasSuffix(head.Kind, "List")
+	if lacksItems || hasOneItem {
+		p.recordUnparsed(wordsOf(nil, n), &yamlfile.Error{Line: n.Line, Text: "want items, with a dash before each object"})
+		return
+	}
+
 	if head.APIVersion != "" && head.isList() {
 		for _, item := range head.Items {
 			p.parseDocument(listItem(item, head))

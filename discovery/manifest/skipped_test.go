@@ -25,6 +25,9 @@ func TestNoObjectIsSkippedInSilence(t *testing.T) {
 		{"JSON with a repeated key", `{"kind": "Pod", ` + service[1:], `a.yaml:1: key "kind" is already`},
 		{"an array", "[" + service + "]", "a.yaml:1: not a Kubernetes object, but a list"},
 		{"items without a List", "items: [" + service + "]", "a.yaml:1: not a Kubernetes object: apiVersion and kind are missing"},
+		{"items without a dash", "apiVersion: v1\nkind: ServiceList\nitems: " + service, "a.yaml:1: want items, with a dash"},
+		{"misspelt items", "apiVersion: v1\nkind: List\nitem: [" + service + "]", "a.yaml:1: want items, with a dash"},
+		{"values after JSON", service + " 1 1", "a.yaml:1: a value stands outside"},
 		{"only a kind", "kind: Service\n", "a.yaml:1: not a Kubernetes object: apiVersion is missing"},
 		{"a kind and a syntax error", "kind: Service\nspec: a: b\n", "a.yaml:2: mapping values are not allowed"},
 		{"UTF-16 without its mark", withoutMark, "a.yaml:1: invalid UTF-8: save the file as UTF-8"},
@@ -35,6 +38,17 @@ func TestNoObjectIsSkippedInSilence(t *testing.T) {
 			require.Len(t, problems, 1)
 			require.Contains(t, problems[0], tt.want)
 		})
+	}
+}
+
+func TestRareFormsAreRead(t *testing.T) {
+	const head = `{"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "labels": `
+	for _, text := range []string{
+		"--- # one\n" + head + "{}}}\n# last\n",
+		head + `{"<<": "a"}}}`,
+		head + `{&p 80: a}}, spec: {ports: [{port: *p}]}}`,
+	} {
+		require.Empty(t, load(t, map[string]string{"a.yaml": text}), text)
 	}
 }
 

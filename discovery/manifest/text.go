@@ -43,15 +43,15 @@ var beforeBrace = regexp.MustCompile(`^(---([ \t]+#[^\r\n]*[\r\n])?)?\s*\{`)
 
 // documents returns the documents before the first error.
 func (p part) documents(isJSONFile bool) (documents []*yaml.Node, err *yamlfile.Error) {
-	// A brace starts JSON, or YAML in flow style. It is YAML if not even the first value is JSON, unless the file is named .json.
+	// A brace starts JSON, or YAML in flow style. If it is neither, the error is that of the reader that has got further.
 	start := beforeBrace.FindIndex(p.text)
-	isJSON := start != nil
-	if isJSON {
+	if start != nil {
 		documents, err = parseJSON(p.text, start[1]-len("{"))
-		isJSON = err == nil || len(documents) > 0 || isJSONFile
 	}
-	if !isJSON {
-		documents, err = yamlfile.ParseUnbounded(p.text)
+	if start == nil || err != nil && !isJSONFile {
+		if asYAML, yamlErr := yamlfile.ParseUnbounded(p.text); yamlErr == nil || len(documents) == 0 {
+			documents, err = asYAML, yamlErr
+		}
 	}
 
 	for _, n := range documents {
@@ -73,7 +73,8 @@ func (p part) adjust(n *yaml.Node) {
 	for i, child := range n.Content {
 		p.adjust(child)
 		if isKey := n.Kind == yaml.MappingNode && i%2 == 0; isKey && child.Style == 0 {
-			adjustPlainKey(child)
+			n.Content[i] = new(*child) // an alias may use the original as a value
+			adjustPlainKey(n.Content[i])
 		}
 	}
 }

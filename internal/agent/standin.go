@@ -25,8 +25,8 @@ const tlsMount = "/etc/isthmus-tls"
 // mountedFile matches the path of a file of that Secret, with its quotes if it has any.
 var mountedFile = regexp.MustCompile(`"?\B` + tlsMount + `/(tls\.crt|tls\.key|ca\.crt)\b"?`)
 
-// kubernetesLine matches the first line of the kubernetes plugin. Its groups are the name with the zones, and the brace.
-var kubernetesLine = regexp.MustCompile(`(?m)^([ \t]*kubernetes(?:[ \t]+(?:[^\s#{]|\{\$)[^\s#]*)*)([ \t]+\{)?[ \t]*(?:#.*)?$`)
+// kubernetesLine matches the indented first line of the kubernetes plugin. Its groups are the name with the zones, and the brace.
+var kubernetesLine = regexp.MustCompile(`(?m)^([ \t]+kubernetes(?:[ \t]+(?:[^\s#{]|\{\$)[^\s#]*)*)([ \t]+\{)?[ \t]*(?:#.*)?$`)
 
 // CheckAnywhere returns an error if [Run] would refuse a Corefile even with all its addresses free. It opens no port.
 //

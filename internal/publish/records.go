@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -29,6 +30,9 @@ const (
 // lineEnds makes all line ends LF. The parser ignores CR, so a comment would swallow the records after it.
 var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
+// generate matches a $GENERATE, which parentheses may continue. The parser takes quadratic time for one.
+var generate = regexp.MustCompile(`(?im)^\$GENERATE(\([^)]*|.)*`)
+
 // Records are the static records of a zone by their owner, which is in lower case and has no final dot.
 type Records map[string][]dns.RR
 
@@ -49,6 +53,9 @@ func (b *Budget) ReadRecords(zone string, file io.Reader) (Records, error) {
 	text := lineEnds.Replace(string(data)) + "\n"
 	if strings.ContainsAny(text, "\x00\x1b") { // the parser would take them into a name or a text
 		return nil, errors.New("has NUL bytes or terminal color codes: save it as plain text in UTF-8")
+	}
+	if slices.ContainsFunc(generate.FindAllString(text, -1), func(line string) bool { return len(line) > 4<<10 }) {
+		return nil, errors.New("has a $GENERATE of more than 4 KiB: shorten it")
 	}
 
 	all, err := b.parseZone(zone, text)

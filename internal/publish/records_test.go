@@ -137,3 +137,10 @@ func TestParseRecordsLimitsOneName(t *testing.T) {
 		require.ErrorContains(t, err, "too many of one name")
 	}
 }
+
+func TestLongGenerate(t *testing.T) {
+	for _, separator := range []string{" ", "\n"} {
+		_, err := publish.ParseRecords("example", "$GENERATE 1-1 a TXT ("+strings.Repeat(separator+"x", 5000)+")\n")
+		require.ErrorContains(t, err, "more than 4 KiB")
+	}
+}

@@ -1,6 +1,7 @@
 package convert_test
 
 import (
+	"fmt"
 	"context"
 	"io"
 	"strings"
@@ -248,4 +249,19 @@ func FuzzManifests(f *testing.F) {
 			require.NotContains(t, err.Error(), "no Service", out)
 		}
 	})
+}
+
+func TestFileIsBounded(t *testing.T) {
+	laughs := "- {kind: ConfigMap, a0: &a0 [x, x, x, x, x, x, x, x, x]"
+	for i := range 5 {
+		laughs += fmt.Sprintf(", a%d: &a%[1]d [%s]", i+1, strings.Repeat(fmt.Sprintf("*a%d, ", i), 9))
+	}
+	for text, want := range map[string]string{
+		forms["List"] + laughs + "}\n":         "excessive aliasing",
+		plain + strings.Repeat("k: v\n", 5000): "is already given",
+	} {
+		o := convert.Options{Services: []discovery.Key{discovery.MakeKey("", "orders")}, Out: io.Discard}
+		_, err := convert.EnableFile(t.Context(), o, []byte(text))
+		require.ErrorContains(t, err, want)
+	}
 }

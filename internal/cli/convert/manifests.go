@@ -236,6 +236,12 @@ func (d *document) withLineEnds(text []byte) []byte {
 
 // edit applies edits to the Service's document.
 func (o *object) edit(edits []edit) error {
+	if err := yamlfile.LimitKeys(o.document.root); err != nil {
+		return err
+	}
+	if err := o.document.root.Decode(new(any)); err != nil { // which refuses more aliases than are worth copying
+		return err
+	}
 	expandAliases(o.document.root)
 	for _, e := range edits {
 		if err := setField(o.node, e.path, e.value); err != nil {

@@ -51,6 +51,9 @@ func CheckUTF8(text []byte) *Error {
 // libraryError matches the first problem in an error of the library.
 var libraryError = regexp.MustCompile(`yaml: (?:unmarshal errors:\s*)?(?:line (\d+): )?(.*)`)
 
+// quotesValue matches the errors that end with a value, which may be secret.
+var quotesValue = regexp.MustCompile(`(document separator|map key|cannot decode !!\w+).*`)
+
 // blockError matches the errors for which the library names the start of the block or the brackets.
 var blockError = regexp.MustCompile(`^did not find expected (key|'-' indicator|',' or)`)
 
@@ -61,6 +64,7 @@ func Explain(text []byte, err error) *Error {
 		line, _ = strconv.Atoi(found[1])
 		problem = found[2]
 	}
+	problem = quotesValue.ReplaceAllString(problem, "$1")
 
 	switch {
 	case strings.HasPrefix(problem, "unknown anchor"): // its name may be a password
@@ -78,7 +82,8 @@ func Explain(text []byte, err error) *Error {
 		if number < line-1 || number > line+1 {
 			continue
 		}
-		if cause := Invisible(string(content)); cause != "" {
+		code, _, _ := strings.Cut(string(content), "#")
+		if cause := Invisible(code); cause != "" {
 			return &Error{number, cause}
 		}
 	}

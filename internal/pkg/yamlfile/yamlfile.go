@@ -8,7 +8,6 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -127,7 +126,7 @@ func countKeys(n *yaml.Node) *Error {
 func FindRepeat(n *yaml.Node) *Error {
 	lines := map[string]int{}
 	for i := 0; n.Kind == yaml.MappingNode && i < len(n.Content); i += 2 {
-		key := n.Content[i]
+		key := resolve(n.Content[i])
 		if first, isRepeated := lines[key.Value]; isRepeated {
 			return &Error{key.Line, fmt.Sprintf("key %.80q is already given in line %d: keep one", key.Value, first)}
 		}
@@ -139,13 +138,15 @@ func FindRepeat(n *yaml.Node) *Error {
 // findLateMerge returns an error if a mapping merges (<<) a key that it already has. YAML keeps the first value, and Kubernetes the last.
 func findLateMerge(n *yaml.Node) *Error {
 	at := slices.IndexFunc(n.Content, func(child *yaml.Node) bool { return child.Tag == "!!merge" })
-	if at <= 0 {
+	if at <= 0 || at%2 == 1 {
 		return nil
 	}
 
 	fields := Fields(n)
-	for i := 0; i < at; i += 2 {
-		if key := n.Content[i]; fields[key.Value] != resolve(n.Content[i+1]) {
+	for pair := range slices.Chunk(n.Content[:at], 2) {
+		key, own := resolve(pair[0]), resolve(pair[1])
+		isSameScalar := own.Kind == yaml.ScalarNode && fields[key.Value].Value == own.Value
+		if fields[key.Value] != own && !isSameScalar {
 			return &Error{key.Line, fmt.Sprintf("key %.80q is given again by the << below it: put that first", key.Value)}
 		}
 	}
@@ -154,26 +155,20 @@ func findLateMerge(n *yaml.Node) *Error {
 
 // Fields returns the values of a mapping, with those that it merges (<<). Unlike the library's decoding, it takes linear time.
 // It returns none for any other node, and for nil.
-func Fields(n *yaml.Node) map[string]*yaml.Node {
+func Fields(n *yaml.Node) map[string]*yaml.Node { return addFields(map[string]*yaml.Node{}, n) }
+
+func addFields(fields map[string]*yaml.Node, n *yaml.Node) map[string]*yaml.Node {
 	n = resolve(n)
-	if n == nil || n.Kind != yaml.MappingNode {
-		return nil
-	}
-
-	fields := map[string]*yaml.Node{}
-	for pair := range slices.Chunk(n.Content, 2) {
-		key, value := pair[0], resolve(pair[1])
-		if key.Tag != "!!merge" {
+	for i := 0; n != nil && n.Kind == yaml.MappingNode && i < len(n.Content); i += 2 {
+		switch key, value := resolve(n.Content[i]), resolve(n.Content[i+1]); {
+		case key.Tag != "!!merge":
 			fields[key.Value] = value
-			continue
-		}
-
-		sources := []*yaml.Node{value}
-		if value.Kind == yaml.SequenceNode {
-			sources = value.Content
-		}
-		for _, source := range slices.Backward(sources) { // the first wins
-			maps.Copy(fields, Fields(source))
+		case value.Kind == yaml.SequenceNode:
+			for _, source := range slices.Backward(value.Content) { // the first wins
+				addFields(fields, source)
+			}
+		default:
+			addFields(fields, value)
 		}
 	}
 	return fields
@@ -182,23 +177,23 @@ func Fields(n *yaml.Node) map[string]*yaml.Node {
 // Find returns the value at a path such as spec.ports[0].name, and its line. If the path ends early, as behind an alias, it returns
 // nil, and the line of the nearest parent or 0. Keys may have dots, and the last of equal ones counts.
 func Find(n *yaml.Node, path string) (value *yaml.Node, line int) {
-	for i, child := range n.Content {
-		name, next := fmt.Sprintf("[%d]", i), child
-		if n.Kind == yaml.MappingNode {
-			if i%2 == 1 { // keys and values alternate
-				continue
-			}
-			name, next = child.Value, n.Content[i+1]
-		}
-
+	follow := func(name string, at, next *yaml.Node) {
 		switch rest, isOnPath := strings.CutPrefix(path, name); {
 		case isOnPath && rest == "":
 			value = resolve(next)
-			line = child.Line
+			line = at.Line
 		case isOnPath && (rest[0] == '.' || rest[0] == '['):
 			value, line = Find(next, strings.TrimPrefix(rest, "."))
-			line = cmp.Or(line, child.Line)
+			line = cmp.Or(line, at.Line)
 		}
+	}
+
+	var index uint
+	if _, err := fmt.Sscanf(path, "[%d]", &index); err == nil && n.Kind == yaml.SequenceNode && index < uint(len(n.Content)) {
+		follow(fmt.Sprintf("[%d]", index), n.Content[index], n.Content[index])
+	}
+	for i := 0; n.Kind == yaml.MappingNode && i < len(n.Content); i += 2 {
+		follow(n.Content[i].Value, n.Content[i], n.Content[i+1])
 	}
 	return value, line
 }

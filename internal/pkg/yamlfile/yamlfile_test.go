@@ -57,6 +57,9 @@ func TestErrors(t *testing.T) {
 		{"alias of itself", "x: &x [*x]", "^1: nested deeper than 100"},
 		{"aliases", laughs, "^1: its YAML aliases expand to more than 32 MiB"},
 		{"many keys", "a:\n" + keys(2001, "  "), "^2: a mapping has more than 2000 keys"},
+		{"no-break space in a comment", "a: b\nc: d: e\n# f\u00a0g\n", "^2: mapping values"},
+		{"merge of the same value", "- &a {b: 1}\n- {b: 1, <<: *a}\n", "^$"},
+		{"alias as a key", "- &a b\n- {*a : 1, a: 2}\n", "^$"},
 		{"merge after a key", "- &a {b: 1}\n- {c: 2, <<: *a}\n- {b: 2, <<: *a}\n", `^3: key "b" is given again`},
 		{"repeated key", "a:\n- b: 1\n  'b': 2\n", `^3: key "b" is already given in line 2`},
 	} {

@@ -114,7 +114,7 @@ func (p *parser) trafficPolicy(f field, h host) *locality.Override {
 	policy := locality.Override{Match: h.namespace + "/" + cmp.Or(name, "*")}
 	policy.Outliers = p.outliers(f.get("outlierDetection"))
 	isValid := p.succeeds(partPolicy, func() { policy.Distribute, policy.Failover = p.localities(setting) })
-	if len(setting.get("failoverPriority").items()) > 0 && setting.get("enabled").value != false {
+	if setting.get("failoverPriority").value != nil && setting.get("enabled").value != false {
 		p.add(f, note(finding.RuleInvalid, "failoverPriority is not used: failover follows zone and region, or the failover list", ""))
 	}
 

@@ -62,6 +62,7 @@ func TestOutlierDetection(t *testing.T) {
 		{"{consecutive5xxErrors: 7, baseEjectionTime: 15m, maxEjectionPercent: 100}", 7, 15 * time.Minute, ""},
 		{"{consecutive5xxErrors: 7, consecutiveGatewayErrors: 2}", 2, 30 * time.Second, "2 applies to all failures"},
 		{"{consecutive5xxErrors: 0, consecutiveGatewayErrors: 9}", 9, 30 * time.Second, ""},
+		{"{consecutive5xxErrors: '4294967295', consecutiveGatewayErrors: 3}", 3, 30 * time.Second, "3 applies to all failures"},
 		{"{consecutive5xxErrors: 0}", 0, 30 * time.Second, ""},
 		{"{consecutiveErrors: 3}", 3, 30 * time.Second, "Istio ignores it"},
 		{"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 0}", 0, 30 * time.Second, "Istio then uses 5"},

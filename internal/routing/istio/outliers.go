@@ -49,7 +49,7 @@ func (p *parser) outliers(f field) *locality.Outliers {
 		if f.get(name).value == nil {
 			return nil
 		}
-		return new(p.number(f.get(name), math.MaxInt32))
+		return new(p.number(f.get(name), math.MaxUint32))
 	}
 
 	var o outlierDetection

@@ -36,6 +36,14 @@ func TestParseValuesErrors(t *testing.T) {
 	}
 }
 
+func TestSyntaxErrorsHideValues(t *testing.T) {
+	for _, text := range []string{`--- {proxy: {url: "http://u:hunter2@h"}}`, "a: {{ hunter2 }}", "a: !!int hunter2", "{~: hunter2}"} {
+		_, err := Parse("v.yaml", []byte(text), "")
+		require.ErrorContains(t, err, "v.yaml:1: ")
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
+
 func TestParseValuesBounds(t *testing.T) {
 	for text, want := range map[string]string{
 		strings.Repeat("mcs: true\n", 2001):                       "v.yaml:1: a mapping has more than 2000 keys",
