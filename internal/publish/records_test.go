@@ -116,7 +116,7 @@ func TestParseRecordsEncodings(t *testing.T) {
 
 func TestZonesShareOneBudget(t *testing.T) {
 	// Each of these has 5 MB. An SOA record without a TTL has the text parsed twice, which must not count twice.
-	large := "@ SOA ns ops 1 2 3 4 5\n$GENERATE 1-1000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 20)
+	large := "@ SOA ns ops 1 2 3 4 5\n$GENERATE 1-2000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 10)
 
 	c := publish.Config{}
 	for _, name := range []string{"a.example", "b.example"} {

@@ -137,7 +137,7 @@ func TestParseErrors(t *testing.T) {
 
 func TestZoneFilesShareOneBudget(t *testing.T) {
 	t.Chdir(t.TempDir())
-	fiveMB := "$GENERATE 1-1000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 20)
+	fiveMB := "$GENERATE 1-2000 h$ TXT" + strings.Repeat(" "+strings.Repeat("a", 250), 10)
 	require.NoError(t, os.WriteFile("zone", []byte(fiveMB), 0o600))
 
 	const block = ".example:0 {\n isthmus {\n watcher a\n insecure\n clusterset prod\n published zone\n }\n}\n"
