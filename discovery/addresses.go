@@ -28,14 +28,15 @@ var ipv4Embeddings = []netip.Prefix{
 // Destination returns the IPv4 address embedded in an IPv6 address, or else the address itself.
 func Destination(a netip.Addr) netip.Addr {
 	a = a.Unmap()
-	if a.Is4() || a.IsLoopback() || !anyContains(ipv4Embeddings, a) { // ::1 is inside ::/96
+	if a.Is4() || a.IsLoopback() || !AnyContains(ipv4Embeddings, a) { // ::1 is inside ::/96
 		return a
 	}
 	b := a.As16()
 	return netip.AddrFrom4([4]byte(b[12:]))
 }
 
-func anyContains(prefixes []netip.Prefix, a netip.Addr) bool {
+// AnyContains reports whether an address is in one of the prefixes.
+func AnyContains(prefixes []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
@@ -71,7 +72,7 @@ func FitFrom(own *Cluster) func(netip.Addr) bool {
 	allowsLoopback := own.isOnLoopback()
 	return func(a netip.Addr) bool {
 		destination := Destination(a)
-		if anyContains(own.PodCIDRs, destination) || anyContains(own.ServiceCIDRs, destination) {
+		if AnyContains(own.PodCIDRs, destination) || AnyContains(own.ServiceCIDRs, destination) {
 			return false
 		}
 		if allowsLoopback && a.Unmap().IsLoopback() {

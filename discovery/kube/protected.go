@@ -9,6 +9,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
@@ -48,7 +49,7 @@ func (c *controller) whyProtected(a netip.Addr) string {
 	if h := c.addresses.holders[a]; h == heldByTunnel || h == heldByService {
 		return string(h)
 	}
-	if contains(c.options.ServiceCIDRs, a) {
+	if discovery.AnyContains(c.options.ServiceCIDRs, a) {
 		return string(heldByService)
 	}
 	return ""
@@ -59,14 +60,10 @@ func (c *controller) whyNotPod(a netip.Addr) string {
 	if c.addresses.holders[a] == heldByNode {
 		return string(heldByNode)
 	}
-	if c.addresses.podCIDRsUsed && !contains(c.addresses.podCIDRs, a) {
+	if c.addresses.podCIDRsUsed && !discovery.AnyContains(c.addresses.podCIDRs, a) {
 		return "outside the Pod network"
 	}
 	return ""
-}
-
-func contains(networks []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // readAddresses builds the address book.
@@ -100,7 +97,7 @@ func (c *controller) readAddresses() addressBook {
 			}
 			book.holders[a] = heldByTunnel
 			tunnelPods++
-			if e.NodeName != nil && contains(export.PodNetworks([]*corev1.Node{c.kinds.node(*e.NodeName)}), a) {
+			if e.NodeName != nil && discovery.AnyContains(export.PodNetworks([]*corev1.Node{c.kinds.node(*e.NodeName)}), a) {
 				inNodeCIDRs++
 			}
 		}

@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -57,9 +56,6 @@ func (d *directory) hasManifest() bool {
 // readSingle reads one file, which may be a pipe, or the standard input for "-".
 func (d *directory) readSingle(name string) error {
 	text, err := textfile.ReadInput(name, os.Stdin, MaxFileSize)
-	if errors.Is(err, textfile.TooLargeError(MaxFileSize)) {
-		return fmt.Errorf("%s: %w", name, errTooLarge)
-	}
 	if err != nil {
 		return err
 	}

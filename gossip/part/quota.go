@@ -101,7 +101,7 @@ func (s *Selection) applyQuotas(serviceQuota quota, hostReserve int) {
 func (s *Selection) classifyRecords() (services, hosts []candidate, exempt map[string]bool) {
 	exempt = map[string]bool{}
 	for it := range s.part.All() {
-		namespace, isServiceOrHost := namespaceOf(it.Key)
+		namespace, isServiceOrHost := NamespaceOf(it.Key)
 		if !isServiceOrHost || s.checkNamespace(namespace) != nil {
 			continue
 		}

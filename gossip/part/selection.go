@@ -149,7 +149,7 @@ func (s *Selection) updateRecord(u *discovery.Update, it Item, h recordHistory, 
 // checkKey returns an Omission if a service or a host is left out because of its namespace or a quota. A record that
 // passes may still be left out for its content, which only addRecord reads.
 func (s *Selection) checkKey(key string) error {
-	namespace, isServiceOrHost := namespaceOf(key)
+	namespace, isServiceOrHost := NamespaceOf(key)
 	if !isServiceOrHost || !s.hasRules() {
 		return nil
 	}
@@ -174,8 +174,8 @@ func (s *Selection) checkNamespace(namespace string) error {
 	return nil
 }
 
-// namespaceOf returns the namespace of a service or a host. ok is false for other records.
-func namespaceOf(key string) (namespace string, ok bool) {
+// NamespaceOf returns the namespace of a service or a host. ok is false for other records.
+func NamespaceOf(key string) (namespace string, ok bool) {
 	if host, isHost := ParseHostKey(key); isHost {
 		return host.Namespace, true
 	}

@@ -1,8 +1,8 @@
 package convert_test
 
 import (
-	"fmt"
 	"context"
+	"fmt"
 	"io"
 	"strings"
 	"testing"

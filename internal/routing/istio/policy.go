@@ -3,7 +3,6 @@ package istio
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"sort"
 	"strings"
@@ -126,20 +125,14 @@ func intersect(entry, rule string) string {
 	entryNamespace, entryName, _ := strings.Cut(entry, "/")
 	namespace, name, _ := strings.Cut(rule, "/")
 	switch {
-	case !matches(entryNamespace, namespace):
+	case !rulecheck.Matches(entryNamespace, namespace):
 		return ""
 	case name == "*":
 		return namespace + "/" + entryName
-	case matches(entryName, name):
+	case rulecheck.Matches(entryName, name):
 		return rule
 	}
 	return ""
-}
-
-// matches compares as package locality does. Names of services have no other signs that path.Match knows.
-func matches(pattern, name string) bool {
-	ok, _ := path.Match(pattern, name)
-	return ok
 }
 
 // combine adds to an entry the settings of a rule that it leaves open. lost names the others, and hasRest reports that any was added.
@@ -207,12 +200,12 @@ func EncodeRouting(configured locality.Routing, rules []export.RoutingRule) (tex
 func RoutedBy(configured locality.Routing, rules []export.RoutingRule, service discovery.Key) string {
 	namespace, name := service.Split()
 	at := namespace + "/" + name
-	i := slices.IndexFunc(rules, func(r export.RoutingRule) bool { return matches(r.Match, at) })
+	i := slices.IndexFunc(rules, func(r export.RoutingRule) bool { return rulecheck.Matches(r.Match, at) })
 	if i < 0 {
 		return ""
 	}
 	var entry locality.Rules
-	if n := slices.IndexFunc(configured.Services, func(o locality.Override) bool { return matches(o.Match, at) }); n >= 0 {
+	if n := slices.IndexFunc(configured.Services, func(o locality.Override) bool { return rulecheck.Matches(o.Match, at) }); n >= 0 {
 		entry = configured.Services[n].Rules
 	}
 	if _, _, hasRest := combine(entry, rules[i].Rules); !hasRest {

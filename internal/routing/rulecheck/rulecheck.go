@@ -131,7 +131,7 @@ func entryPath(i int) string { return fmt.Sprintf("routing.services[%d]", i) }
 // findEntry returns the entry of routing.services that a service follows, or -1 and no rules.
 func findEntry(r locality.Routing, service discovery.Key) (int, locality.Rules) {
 	for i, entry := range r.Services {
-		if matches(entry.Match, pathOf(service)) {
+		if Matches(entry.Match, pathOf(service)) {
 			return i, entry.Rules
 		}
 	}
@@ -163,13 +163,13 @@ func (s Site) listServices(areNeeded bool) (names []string) {
 func checkMatch(match string, earlier []locality.Override, exported []string) (_ finding.Finding, isIdle bool) {
 	for i, other := range earlier {
 		// Only a wildcard matches a wildcard, so the earlier entry then has all services of this one.
-		if matches(other.Match, match) {
+		if Matches(other.Match, match) {
 			text := fmt.Sprintf("not used: %s (%s) comes first, and only the first match applies", entryPath(i), other.Match)
 			return note(finding.RuleUnmatched, text, "move this entry before that one"), true
 		}
 	}
 
-	if len(exported) == 0 || slices.ContainsFunc(exported, func(name string) bool { return matches(match, name) }) {
+	if len(exported) == 0 || slices.ContainsFunc(exported, func(name string) bool { return Matches(match, name) }) {
 		return finding.Finding{}, false
 	}
 
@@ -182,8 +182,8 @@ func checkMatch(match string, earlier []locality.Override, exported []string) (_
 	return note(finding.RuleUnmatched, fmt.Sprintf("not used: %q matches no exported service", match), remedy), true
 }
 
-// matches compares as package locality does. Names of services have no other signs that path.Match knows.
-func matches(pattern, name string) bool {
+// Matches compares as package locality does. Names of services have no other signs that path.Match knows.
+func Matches(pattern, name string) bool {
 	ok, _ := path.Match(pattern, name)
 	return ok
 }

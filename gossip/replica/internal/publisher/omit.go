@@ -112,7 +112,8 @@ func (pl plan) findings() (all []finding.Finding) {
 func (pl plan) namespaces() []string {
 	counts := map[string]int{}
 	for key := range pl.Omitted {
-		counts[namespaceOf(key)]++
+		namespace, _ := part.NamespaceOf(key)
+		counts[namespace]++
 	}
 	return slices.SortedFunc(maps.Keys(counts), func(x, y string) int {
 		return cmp.Or(cmp.Compare(counts[y], counts[x]), cmp.Compare(x, y))

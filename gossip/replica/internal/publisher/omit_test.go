@@ -62,7 +62,8 @@ func (l *leader) counts(memory int) map[string]int {
 	counts := map[string]int{}
 	for it := range content.All() {
 		if it.Key != part.ClusterKey {
-			counts[namespaceOf(it.Key)]++
+			namespace, _ := part.NamespaceOf(it.Key)
+			counts[namespace]++
 		}
 	}
 	return counts

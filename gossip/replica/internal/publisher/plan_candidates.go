@@ -46,9 +46,10 @@ func (p *Publisher) candidatesLocked(current *part.Part) []budget.Record {
 
 // newCandidate describes a record to the budget. value is the encoding that would be published.
 func newCandidate(key string, value []byte, r record) budget.Record {
+	namespace, _ := part.NamespaceOf(key)
 	return budget.Record{
 		Key:       key,
-		Namespace: namespaceOf(key),
+		Namespace: namespace,
 		Usage:     budget.Of(part.Item{Key: key, Value: value}),
 		Since:     r.since,
 		IsVital:   key == part.ClusterKey || key == part.SightingsKey || r.isRouted,
@@ -66,14 +67,4 @@ func budgetFieldsOf(key string, published []byte) record {
 		return record{since: service.ExportedAt, isRouted: mayRouteToTunnel(service)}
 	}
 	return record{}
-}
-
-// namespaceOf returns the namespace in the item key of a service or a host.
-func namespaceOf(key string) string {
-	if host, isHost := part.ParseHostKey(key); isHost {
-		return host.Namespace
-	}
-	service, _ := part.ParseServiceKey(key)
-	namespace, _ := service.Split()
-	return namespace
 }
