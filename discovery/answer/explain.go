@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 var (
@@ -81,12 +82,17 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 		Client:   ex.decision.explainClient(q.Client),
 	}
 
-	// The local tunnel may overrule DNS, so it comes before the clusters are described.
-	if name.cluster == "" && !ex.isElsewhere {
-		if err := ex.explainTunnel(q, out); err != nil {
+	if name.cluster != "" || ex.isElsewhere {
+		ex.rankAnswers()
+	} else {
+		if err := ex.rankLocalTraffic(q, out); err != nil {
 			return nil, err
 		}
+		if dispute := s.explainPortDispute(name.entry); dispute != "" {
+			out.Problems = append(out.Problems, dispute)
+		}
 	}
+
 	out.Candidates = ex.explainClusters()
 	if unreachable != "" {
 		out.Candidates[0].Problem = unreachable
@@ -116,13 +122,14 @@ func (d *Decider) Why(e *discovery.Entry) []Explained {
 
 	ex := d.newExplainer(s, d.viewer(s), e)
 	ex.decide(&target{entry: e})
+	ex.rankAnswers()
 
 	all := ex.explainClusters()
 	addRemedies(all)
 	return all
 }
 
-// explainer holds one decision together with its inputs, which a Decision does not keep.
+// explainer holds one decision, its inputs, which a Decision does not keep, and the ranking of its clusters.
 type explainer struct {
 	decider     *Decider
 	state       *state
@@ -135,9 +142,13 @@ type explainer struct {
 	routes     []Route
 	candidates []locality.Candidate
 
-	decision   *Decision      // set by decide
-	lastResort *Decision      // set by decide, if the name keeps the address of a cluster without ready Pods
-	tunnel     *tunnelTraffic // set by explainTunnel, if the clients use the tunnel
+	decision   *Decision // set by decide
+	lastResort *Decision // set by decide, if the name keeps the address of a cluster without ready Pods
+
+	// The ranking's query and result: see explain_ranking.go.
+	query      serving.Query
+	backends   []serving.Backend
+	usesTunnel bool
 }
 
 // newExplainer gathers the inputs of a decision. The caller may change them before it calls decide.

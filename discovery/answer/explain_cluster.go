@@ -10,7 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
-// This file turns the verdict about each cluster into an [Explained]. Its Reason is a label for programs, its Rule
+// This file turns the outcome for each cluster into an [Explained]. Its Reason is a label for programs, its Rule
 // says the same in words, and its Problem is what the user should fix.
 
 // explainClusters describes all clusters of the decision, the selected ones first.
@@ -39,15 +39,15 @@ func (x *Explained) rank() int {
 
 func (ex *explainer) explainCluster(cluster int) Explained {
 	c := ex.candidates[cluster]
-	o := ex.outcomeOf(cluster)
+	v, why := ex.outcomeOf(cluster)
 	x := Explained{
 		Cluster:    c.Cluster,
 		Locality:   c.Locality.String(),
-		State:      stateOf(o.Verdict),
-		Tier:       o.Tier.String(),
-		Priority:   o.Priority,
-		Weight:     o.Weight,
-		Share:      o.Share,
+		State:      stateOf(v),
+		Tier:       v.Tier.String(),
+		Priority:   v.Priority,
+		Weight:     v.Weight,
+		Share:      v.Share,
 		Ready:      c.Ready,
 		Total:      c.Total,
 		Way:        c.Reach.String(),
@@ -56,31 +56,30 @@ func (ex *explainer) explainCluster(cluster int) Explained {
 		RTTSeconds: c.RTT.Seconds(),
 		Heard:      c.Freshness.String(),
 		Age:        ex.decider.Age(c.Cluster),
-		Reason:     o.reasonLabel,
-		Rule:       o.ruleText,
+		Reason:     why.label,
+		Rule:       why.text,
+		Problem:    ex.problemOf(cluster, v, why),
 	}
 	if c.Health.IsDown {
 		x.Evidence = c.Health.Evidence.String()
 	}
 
-	dnsPicksCluster := ex.tunnel == nil && !ex.decision.tunnelPicksCluster()
-	if o.In {
+	dnsPicksCluster := !ex.usesTunnel && !ex.decision.tunnelPicksCluster()
+	if v.In {
 		ex.decision.explainAnswers(cluster, &x)
 	} else if dnsPicksCluster {
 		// The cluster can still be in the answers of one IP family, in which the selected ones have failed.
 		x.Addresses = strings.Join(ex.decision.addressesOf(cluster), ",")
 	}
-
-	// These steps may replace the reason, the rule or the problem, so the last one that applies wins.
-	x.Problem = ex.problemOf(cluster, o)
-	explainPlaintext(&ex.routes[cluster], o.Verdict, &x)
-	ex.decision.explainFamilies(cluster, o, &x)
-	ex.explainLastResort(cluster, o, &x)
+	if !v.In && why.label != reasonNoFamily && ex.decision.takesOverSecondary(cluster) { // that reason's text says so already
+		x.Rule += "; takes over in " + recordType(ex.decision.families.secondary()) + " records"
+	}
+	ex.explainLastResort(cluster, &x)
 
 	// Why, the one-line summary, quotes the rule before explainAllowedClients adds the list of clients to it.
 	tunnelHops, via := describeTunnelHops(&ex.resolved[cluster], &ex.routes[cluster])
 	x.Via = via
-	x.Why = formatLine(c, o.Verdict, &ex.routes[cluster], tunnelHops, &x)
+	x.Why = formatLine(c, v, &ex.routes[cluster], tunnelHops, &x)
 	ex.explainAllowedClients(cluster, &x)
 	return x
 }
@@ -116,6 +115,7 @@ func (d *Decision) explainAnswers(cluster int, x *Explained) {
 	if x.Share == 0 && d.hasClosedPort(cluster) {
 		x.Rule += "; a port is down, so in SRV records only"
 	}
+	x.Rule += d.describeMissingSecondary(cluster)
 }
 
 // addressesOf returns the first addresses that answers have for a cluster. A local headless service can have thousands.
@@ -138,8 +138,15 @@ func (d *Decision) addressesOf(cluster int) (all []string) {
 const remedyUseSRV = "clients without a virtual IP (import.virtualIPs in watcher.yaml) find it in SRV records"
 
 // problemOf says why clients cannot reach a cluster or one of its ports, with the remedy, or returns "".
-func (ex *explainer) problemOf(cluster int, o outcome) string {
-	if o.lacksVirtualIP {
+func (ex *explainer) problemOf(cluster int, v locality.Verdict, why reason) string {
+	if f, isMissing := ex.decision.missingFamily(cluster); isMissing {
+		text, remedy := ex.decision.describeFamilyGap(cluster, f)
+		return text + ": " + remedy
+	}
+	if ex.routes[cluster].isExcluded {
+		return problemPlaintext
+	}
+	if why.label == reasonNoVirtualIP {
 		return serving.NoVirtualIP.Remedy()
 	}
 
@@ -147,7 +154,7 @@ func (ex *explainer) problemOf(cluster int, o outcome) string {
 	// gateway", or just a note, such as "its gateways listen on port 30080 instead of 80".
 	c := &ex.candidates[cluster]
 	exposure := ex.state.view.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
-	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIPFor(cluster) == nil
+	getsGateway := v.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIPFor(cluster) == nil
 	if getsGateway && exposure.Note != "" {
 		return exposure.Note + ": " + remedyUseSRV
 	}

@@ -10,27 +10,6 @@ import (
 // family decide where clients go, so a cluster that lacks it is left out. If a selected cluster lacks the secondary
 // family, the name has no records of that family. If it only fails its checks there, other clusters may take over.
 
-// familyReason is the Explained.Reason of a cluster without an address in the primary family.
-const familyReason = "no_ip_family"
-
-// explainFamilies adds to a cluster's explanation what its IP families change.
-func (d *Decision) explainFamilies(cluster int, o outcome, x *Explained) {
-	switch {
-	case o.lacksFamily:
-		x.Reason = familyReason
-		x.Rule = d.describeMissingPrimary(cluster)
-	case x.State == stateIn:
-		x.Rule += d.describeMissingSecondary(cluster)
-	case d.takesOverSecondary(cluster):
-		x.Rule += "; takes over in " + recordType(d.families.secondary()) + " records"
-	}
-
-	if f, isMissing := d.missingFamily(cluster); isMissing {
-		text, remedy := d.describeFamilyGap(cluster, f)
-		x.Problem = text + ": " + remedy
-	}
-}
-
 // describeMissingPrimary says which records still have a cluster that lacks the primary family.
 func (d *Decision) describeMissingPrimary(cluster int) string {
 	text := "no usable " + d.families.primary.name() + " address"

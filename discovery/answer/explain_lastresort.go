@@ -29,8 +29,8 @@ func (ex *explainer) findLastResort(name *target) *Decision {
 }
 
 // explainLastResort marks a cluster that gets clients although it cannot serve them.
-func (ex *explainer) explainLastResort(cluster int, o outcome, x *Explained) {
-	if o.In {
+func (ex *explainer) explainLastResort(cluster int, x *Explained) {
+	if x.State == stateIn {
 		x.LastResort = slices.Contains(lastResortReasons, x.Reason)
 		return
 	}

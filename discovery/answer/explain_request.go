@@ -34,18 +34,18 @@ func requestOf(q Question) (*http.Request, error) {
 }
 
 // explainRequest returns the rule and the destinations of a request, or nil if the port is routed per connection.
-func (t *tunnelTraffic) explainRequest() *Request {
-	rule := t.query.Rule
+func (ex *explainer) explainRequest() *Request {
+	rule := ex.query.Rule
 	if rule == nil {
 		return nil
 	}
 
-	out := &Request{Rule: rule.Name, By: t.query.RuleBy, TimeoutSeconds: rule.Timeout.Seconds(), Retries: rule.Retries.Attempts}
+	out := &Request{Rule: rule.Name, By: ex.query.RuleBy, TimeoutSeconds: rule.Timeout.Seconds(), Retries: rule.Retries.Attempts}
 	if rule.Unsupported != "" {
 		out.Unsupported = rule.Unsupported
 		out.Destinations = []RequestShare{}
 	}
-	for _, b := range t.backends {
+	for _, b := range ex.backends {
 		share := RequestShare{
 			Service:  string(b.Target.Service),
 			Subset:   b.Subset,
@@ -65,6 +65,11 @@ func (t *tunnelTraffic) explainRequest() *Request {
 
 	slices.SortStableFunc(out.Destinations, func(a, b RequestShare) int { return cmp.Compare(b.Share, a.Share) })
 	return out
+}
+
+// describeHTTPRule names the rule that matches the request, and its routing object, such as a VirtualService.
+func (ex *explainer) describeHTTPRule() string {
+	return fmt.Sprintf("rule %q of %s", ex.query.Rule.Name, ex.query.RuleBy)
 }
 
 // explainPortDispute reports a port that cannot be balanced per request as the service asks, because its clusters

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // TestExplainWithout: if a cluster were drained, its clients would get what they get without it.
@@ -30,6 +31,27 @@ func TestExplainWithout(t *testing.T) {
 		}
 		require.Equal(t, tc.want, got)
 	}
+}
+
+// TestExplainTunnelAcrossFamilies: the tunnel connects in either IP family, so a cluster that it uses is not said to lack one.
+func TestExplainTunnelAcrossFamilies(t *testing.T) {
+	nodePort := []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 443, Gateway: 30443}}
+	d := fleet{
+		exporters: []exporter{{name: "east", ports: nodePort}, {name: "north", ports: nodePort, only: ipfamily.IPv6}},
+		clients:   ipfamily.IPv4, virtualIPs: []string{"10.96.9.9"}, tunnelListens: true,
+	}.world(t).decider()
+	ejectsEast := func(_ serving.Query, b serving.Backend) serving.Obstacle {
+		if b.Cluster == "east" {
+			return serving.Failing
+		}
+		return serving.None
+	}
+
+	var got []string
+	for _, c := range explain(t, d, answer.Question{Name: "web.shop", Observe: ejectsEast}).Candidates {
+		got = append(got, fmt.Sprint(c.Cluster, " ", c.State, " ", c.Share, " ", c.Reason))
+	}
+	require.Equal(t, []string{"north in 1 fallback", "east out 0 ejected"}, got)
 }
 
 // TestExplainClientAffinity: with affinity a client keeps a cluster, and another one for IPv6 if clusters

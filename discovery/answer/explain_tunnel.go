@@ -49,17 +49,7 @@ func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) str
 		"if this persists, raise import.maxVirtualIPs in watcher.yaml"
 }
 
-// explainPlaintext rewrites the explanation of a cluster whose gateway security.requireTunnel excludes.
-func explainPlaintext(r *Route, v locality.Verdict, x *Explained) {
-	if !r.isExcluded {
-		return
-	}
-
-	if v.Reason == locality.ReasonNoTunnel {
-		x.Reason = "not_encrypted"
-		x.Rule = "gateway is not encrypted"
-	}
-	x.Problem = "security.requireTunnel excludes its plaintext gateway, " +
-		"because another cluster exports this name through the tunnel: " +
-		"set isthmus.dev/gateway=tunnel on the Service there"
-}
+// problemPlaintext is the Problem of a cluster whose gateway security.requireTunnel excludes.
+const problemPlaintext = "security.requireTunnel excludes its plaintext gateway, " +
+	"because another cluster exports this name through the tunnel: " +
+	"set isthmus.dev/gateway=tunnel on the Service there"

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
@@ -62,7 +63,12 @@ func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
 func (d *Decider) buildExports(s *state, e *discovery.Entry, t serving.Target) *serving.Exports {
 	viewer := d.viewer(s)
 	routes, candidates := s.buildRoutes(e, s.view.Resolve(nil, e))
-	decision := s.decide(&viewer, e, routes, candidates)
+	return s.exportsOf(viewer, s.decide(&viewer, e, routes, candidates), candidates, t)
+}
+
+// exportsOf returns the exports of a target, from its decision and the candidates that this was made from.
+func (s *state) exportsOf(viewer discovery.Viewer, decision *Decision, candidates []locality.Candidate, t serving.Target) *serving.Exports {
+	e, routes := decision.Entry, decision.Routes
 
 	// On Kubernetes, a virtual IP can bypass the tunnel while the local Pods have all traffic. Elsewhere it cannot: it is
 	// a loopback address, on which only the tunnel listens.
