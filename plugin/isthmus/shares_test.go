@@ -3,6 +3,7 @@ package isthmus_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -18,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dnspacket"
 )
@@ -59,6 +61,59 @@ func TestTrafficFollowsWhy(t *testing.T) {
 			t.Run("addresses on the packet path", func(t *testing.T) { checkAddresses(t, table, s.packetRecords, why, targets.shares) })
 		})
 	}
+}
+
+// TestTrafficFollowsExplain compares the shares of `isthmus explain` with the answers for generated tables, which have no tunnel.
+// With --without, they are the answers once that cluster has withdrawn its export.
+func TestTrafficFollowsExplain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	for seed := range uint64(generatedTables) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, 1))
+			table := generateTable(random)
+			if table.clients == bothFamilies { // one share cannot describe A and AAAA records that fail over separately
+				for i := range table.exports {
+					table.exports[i].hasDeadFamily = false
+				}
+			}
+			w := table.world(t)
+			source := answer.Source{Table: w.table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}
+			decider, s := answer.New(source, slog.New(slog.DiscardHandler)), w.serve()
+
+			lost := &table.exports[random.IntN(len(table.exports))]
+			present, err := decider.Explain(answer.Question{Name: "web.shop"})
+			require.NoError(t, err)
+			forecast, err := decider.Explain(answer.Question{Name: "web.shop", Without: []string{lost.cluster}})
+			require.NoError(t, err)
+
+			requireExplainedTraffic(t, table, s, present)
+			w.publish(discovery.FindCluster(*w.table.Records(), lost.cluster))
+			lost.ready = 0
+			requireExplainedTraffic(t, table, s, forecast)
+		})
+	}
+}
+
+func requireExplainedTraffic(t *testing.T, table generatedTable, s *stanza, e *answer.Explanation) {
+	if !table.canReach(table.clients) { // the name has at most a last resort: see checkLastResort
+		return
+	}
+
+	want := map[string]float64{}
+	for _, c := range e.Candidates {
+		if c.Share > 0 {
+			want[c.Cluster] = c.Share
+		}
+	}
+
+	var types []uint16
+	for _, name := range table.clients.of("A", "AAAA") {
+		types = append(types, dns.StringToType[name])
+	}
+	got := sampleTraffic(func() string { return table.connectByAddress(s.records, types) })
+	requireTraffic(t, want, got, fmt.Sprint("without ", e.Without))
 }
 
 // lookup returns the answer section for a question.
@@ -249,7 +304,9 @@ func generateTable(random *rand.Rand) generatedTable {
 	return table
 }
 
-func (g generatedTable) serve(t *testing.T) *stanza {
+func (g generatedTable) serve(t *testing.T) *stanza { return g.world(t).serve() }
+
+func (g generatedTable) world(t *testing.T) *world {
 	w := newWorld(t)
 	west := cluster("west", "us-west/a")
 	for _, cidr := range g.clients.of("10.200.0.0/16", "fd00:200::/48") {
@@ -282,7 +339,7 @@ func (g generatedTable) serve(t *testing.T) *stanza {
 	}
 	w.check(checks...)
 	w.route(g.routing)
-	return w.serve()
+	return w
 }
 
 func (g generatedTable) withBothFamilies() generatedTable {
