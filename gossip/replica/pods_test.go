@@ -131,9 +131,10 @@ func TestTunnelsAreNotCountedAsAgents(t *testing.T) {
 	west := (&network{}).start(t, p, "w0.west", "west")
 	west.publisher.Update(whole("west"))
 	west.lead(t, &counter{})
-	subscribe := func(role trust.Role) (stop func()) {
+	subscribe := func(role trust.Role, isNameServer bool) (stop func()) {
 		s, err := NewSubscriber(SubscriberConfig{
 			Watchers: []string{west.peer.Addr}, Identity: p.Identity("west", role), Table: discovery.NewTable(),
+			IsNameServer: isNameServer,
 		})
 		require.NoError(t, err)
 		stop = follow(t, s)
@@ -141,10 +142,11 @@ func TestTunnelsAreNotCountedAsAgents(t *testing.T) {
 		return stop
 	}
 
-	subscribe(trust.Tunnel)
+	subscribe(trust.Tunnel, false)
+	subscribe(trust.Agent, true)
 	require.Zero(t, west.Agents())
 
-	stopAgent := subscribe(trust.Agent)
+	stopAgent := subscribe(trust.Agent, false)
 	require.Equal(t, 1, west.Agents())
 
 	stopAgent()

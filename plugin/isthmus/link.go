@@ -57,12 +57,13 @@ func subscribe(cfg linkConfig, logger *slog.Logger) (link, func(context.Context)
 	}
 
 	s, err := replica.NewSubscriber(replica.SubscriberConfig{
-		Watchers:    strings.Fields(cfg.watchers),
-		Identity:    identity,
-		Table:       discovery.NewTable(),
-		SnapshotDir: cfg.snapshot,
-		Node:        cfg.node,
-		Logger:      logger,
+		Watchers:     strings.Fields(cfg.watchers),
+		Identity:     identity,
+		Table:        discovery.NewTable(),
+		SnapshotDir:  cfg.snapshot,
+		Node:         cfg.node,
+		Logger:       logger,
+		IsNameServer: cfg.isPublished,
 	})
 	if err != nil {
 		return nil, nil, err

@@ -48,6 +48,8 @@ type Config struct {
 
 	// KeepLocal keeps the local cluster's last records in the table after it was retired: removed from the clusterset.
 	KeepLocal bool
+	// IsNameServer tells the watcher that this subscriber serves only published hosts, and must not count as a DNS agent.
+	IsNameServer bool
 }
 
 // Subscriber keeps an agent's table in sync with its watcher's. It verifies all signatures, so a watcher can withhold

@@ -103,7 +103,7 @@ func (s *Subscriber) runSession(ctx context.Context, addr string) error {
 	}()
 
 	// A watcher of c04442a2 sends batches only on request.
-	request := &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features(), Batches: true}
+	request := &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features(), Batches: true, NameServer: s.config.IsNameServer}
 	messages, err := wire.NewReplicaClient(conn).Subscribe(ctx, request)
 	if err != nil {
 		return err

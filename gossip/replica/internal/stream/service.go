@@ -71,7 +71,7 @@ type Service struct {
 
 	streams     limit.Count[limit.Source] // by node
 	subscribers prometheus.Gauge
-	dnsAgents   atomic.Int64 // the subscribers that are not tunnels
+	dnsAgents   atomic.Int64 // the subscribers that are neither tunnels nor name servers
 
 	view atomic.Pointer[discovery.Viewer] // calls of SetView must not overlap
 	// sendViewMu keeps the messages of sendView in order. It is separate from mu, which SetMembers holds while it waits for the
@@ -106,11 +106,11 @@ func New(c Config) *Service {
 // Changed returns a channel that is closed when View or Gateways has changed.
 func (s *Service) Changed() <-chan struct{} { return s.changed.Changed() }
 
-// Agents returns how many subscribers there are, without those that have a tunnel's certificate.
+// Agents returns how many subscribers there are, without name servers and those that have a tunnel's certificate.
 func (s *Service) Agents() int { return int(s.dnsAgents.Load()) }
 
 // Subscribe implements the RPC. It streams to one subscriber until either side stops.
-func (s *Service) Subscribe(_ *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
+func (s *Service) Subscribe(request *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
 	ctx := stream.Context()
 	isLocal := func(own, id trust.ID) bool { return id.Cluster == own.Cluster } // agents and watchers alike
 	caller, err := rpc.Caller(ctx, s.Store.Identity, isLocal)
@@ -132,7 +132,7 @@ func (s *Service) Subscribe(_ *wire.SubscribeRequest, stream grpc.ServerStreamin
 
 	s.subscribers.Inc()
 	defer s.subscribers.Dec()
-	if caller.Role != trust.Tunnel {
+	if caller.Role != trust.Tunnel && !request.GetNameServer() {
 		s.dnsAgents.Add(1)
 		defer s.dnsAgents.Add(-1)
 	}
