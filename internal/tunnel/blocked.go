@@ -24,8 +24,9 @@ const (
 	maxBlockedPorts = 100
 	// blockedKeptFor is how long a port is probed after the last attempt of a remote cluster.
 	blockedKeptFor = 15 * time.Minute
-	// minFailedProbes must fail before a port is reported, so that a restart of the only Pod causes no report.
-	minFailedProbes = 3
+	// minBlockedTime passes before a port is reported, so that a restart of the only Pod causes no report. If packets are dropped, the
+	// first client is noted after 3 s, and a watcher reads the report within 2 s. Together that must stay below 15 s.
+	minBlockedTime = 7 * time.Second
 )
 
 // blockedPorts has the ports that are being probed. NoteUnreached adds them, and only run removes them.
@@ -35,11 +36,11 @@ type blockedPorts struct {
 }
 
 type blockedPort struct {
-	lastCluster  string           // the remote cluster of the last attempt
-	lastAttempt  time.Time        // by a remote cluster, with a client or with a probe of its own
-	lastClient   time.Time        // the last attempt by a real client
-	failedProbes int              // of the local tunnel
-	obstacle     serving.Obstacle // why the last probe has failed
+	lastCluster string           // the remote cluster of the last attempt
+	lastAttempt time.Time        // by a remote cluster, with a client or with a probe of its own
+	lastClient  time.Time        // the last attempt by a real client
+	since       time.Time        // the first failed attempt
+	obstacle    serving.Obstacle // why the last probe of the local tunnel has failed; None before the first
 }
 
 func newBlockedPorts() *blockedPorts { return &blockedPorts{ports: map[proxy.Target]*blockedPort{}} }
@@ -51,7 +52,7 @@ type watchingGate struct {
 	*blockedPorts
 }
 
-// NoteUnreached implements proxy.WatchingGate. A connection from a remote cluster has reached none of the target's servers.
+// NoteUnreached implements proxy.WatchingGate. A connection from a remote cluster has reached none of the target's servers in time.
 func (b *blockedPorts) NoteUnreached(cluster string, to proxy.Target, isProbe bool) {
 	if to.UDP || to.Member != "" { // a member is one Pod's own name, whose failure says nothing about the others
 		return
@@ -66,7 +67,7 @@ func (b *blockedPorts) NoteUnreached(cluster string, to proxy.Target, isProbe bo
 		if len(b.ports) >= maxBlockedPorts {
 			return
 		}
-		port = &blockedPort{}
+		port = &blockedPort{since: time.Now()}
 		b.ports[to] = port
 	}
 
@@ -102,7 +103,6 @@ func (b *blockedPorts) record(to proxy.Target, obstacle serving.Obstacle) {
 		return
 	}
 	port.obstacle = obstacle
-	port.failedProbes++
 }
 
 func (b *blockedPorts) report() []serving.BlockedPort {
@@ -110,7 +110,7 @@ func (b *blockedPorts) report() []serving.BlockedPort {
 	defer b.mu.Unlock()
 	all := []serving.BlockedPort{}
 	for to, port := range b.ports {
-		if port.failedProbes >= minFailedProbes {
+		if port.obstacle != serving.None && time.Since(port.since) >= minBlockedTime {
 			all = append(all, serving.BlockedPort{
 				Service: discovery.Key(to.Service), Port: to.Port, Obstacle: port.obstacle, Cluster: port.lastCluster,
 				HasClients: time.Since(port.lastClient) < faultShownFor,

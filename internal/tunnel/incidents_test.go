@@ -1,7 +1,12 @@
 package tunnel_test
 
 import (
+	"context"
+	"errors"
+	"io"
+	"net"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,6 +60,43 @@ func TestBlockedPortIsReportedInItsCluster(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Empty(t, east.BlockedPorts(), "without another client")
 	})
+}
+
+// TestDroppedPacketsAreReportedSoon: east is the client's last resort, so its tunnel keeps dialling for a minute.
+func TestDroppedPacketsAreReportedSoon(t *testing.T) {
+	for offset := time.Duration(0); offset < 2*time.Second; offset += 500 * time.Millisecond { // from a round of probes
+		simulatePair(t, func(t *testing.T, p *pair) {
+			var isRepaired atomic.Bool
+			dial, server := p.east.network.dial, netip.AddrPortFrom(loopback, p.east.server).String()
+			p.east.network.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+				for address == server && !isRepaired.Load() && ctx.Err() == nil {
+					time.Sleep(100 * time.Millisecond)
+				}
+				return dial(ctx, network, address)
+			}
+			service := p.east.virtualIP(t, p.ports, "db.shop")
+			p.publish(p.east, p.east.service("db"))
+			_, east := p.startBoth(t)
+			time.Sleep(10*time.Second + offset)
+
+			client := p.openConnection(t, service)
+			_, err := client.Write([]byte("hello"))
+			require.NoError(t, errors.Join(err, client.CloseWrite()))
+			time.Sleep(8 * time.Second)
+			require.Empty(t, east.BlockedPorts(), "its server may be restarting")
+			time.Sleep(4 * time.Second) // which leaves 3 s to the watcher
+			want := serving.BlockedPort{Service: "db.shop", Port: p.east.server, Obstacle: serving.Silent, Cluster: "west"}
+			want.HasClients = true
+			require.Equal(t, []serving.BlockedPort{want}, east.BlockedPorts())
+
+			isRepaired.Store(true)
+			reply, err := io.ReadAll(client)
+			require.NoError(t, err)
+			require.Equal(t, "hello east", string(reply), "the report does not end the client's wait")
+			time.Sleep(3 * time.Second)
+			require.Empty(t, east.BlockedPorts())
+		})
+	}
 }
 
 // TestRefusalsAreRechecked: east's tunnel refuses, so its servers are not blamed, and the ejection ends without another client.

@@ -111,7 +111,7 @@ type MemberGate interface {
 // WatchingGate is a Gate that learns when none of its servers could be reached for a remote cluster.
 type WatchingGate interface {
 	// NoteUnreached must not block. isProbe tells a probe, a tunnel's own test of the servers, from a client's connection.
-	// Probes may go on long after the last client.
+	// Probes may go on long after the last client. A connection that keeps waiting is noted after serverTimeout, and again if it fails.
 	NoteUnreached(cluster string, to Target, isProbe bool)
 }
 

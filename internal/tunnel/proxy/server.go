@@ -66,8 +66,8 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r link.Request)
 	if err == nil {
 		server, err = t.connectServer(ctx, cluster, r)
 	}
-	if err != nil {
-		t.noteUnreached(cluster, r, err)
+	if _, isUnreached := errors.AsType[dialError](err); isUnreached {
+		t.noteUnreached(cluster, r)
 	}
 	if r.Probe { // probes are not recorded
 		return server, err
@@ -100,10 +100,9 @@ func (t *Tunnel) trackServed(server *serverConn) {
 	}
 }
 
-// noteUnreached tells a WatchingGate if a remote cluster's request has failed because no server could be reached.
-func (t *Tunnel) noteUnreached(cluster string, r link.Request, err error) {
-	gate, isWatching := t.cfg.Gate.(WatchingGate)
-	if isWatching && cluster != t.id.Cluster && errors.As(err, new(dialError)) {
+// noteUnreached tells a WatchingGate that a request has reached no server, if it is a remote cluster's.
+func (t *Tunnel) noteUnreached(cluster string, r link.Request) {
+	if gate, isWatching := t.cfg.Gate.(WatchingGate); isWatching && cluster != t.id.Cluster {
 		gate.NoteUnreached(cluster, r.Target, r.Probe)
 	}
 }
@@ -125,6 +124,13 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 	release, err := t.acquire(directionIn, cluster, r.Target)
 	if err != nil {
 		return nil, err
+	}
+
+	// The dial for a last resort goes on for a minute, but a blocked port must be reported sooner.
+	if r.LastResort && cluster != t.id.Cluster {
+		waiting := r // so that only these requests move to the heap
+		late := time.AfterFunc(serverTimeout, func() { t.noteUnreached(cluster, waiting) })
+		defer late.Stop()
 	}
 	addressOf := func(i int) string { return servers[i].Addr.String() }
 	winner, err := t.raceServers(ctx, r, localAddress, min(len(servers), maxServers), addressOf)
