@@ -103,7 +103,7 @@ func TestExpose(t *testing.T) {
 	port := second().Spec.Ports[0].NodePort
 	eventually(t, func(try wait.Try) { require.Equal(try, fmt.Sprintf("nodeport 192.0.2.1:%d", port), gateway()) }, "and published")
 	eventually(t, func(try wait.Try) {
-		want := fmt.Sprintf("reachable from other clusters; its gateways listen on port %d instead of 8080", port)
+		want := fmt.Sprintf("exported to remote clusters; its gateways listen on port %d instead of 8080", port)
 		require.Contains(try, w.eventText("shop", "web"), want)
 	}, "the owner is notified")
 	role, err := w.c.RbacV1().ClusterRoles().Get(t.Context(), "isthmus-expose", metav1.GetOptions{})

@@ -115,10 +115,10 @@ func (s *Status) reachabilityEvent() Event {
 	return s.ExportedEvent()
 }
 
-// ExportedEvent returns the Event for a reachable Service.
+// ExportedEvent returns the Event for a Service that has a path. It does not say that the Service is reachable: nothing has connected yet.
 func (s *Status) ExportedEvent() Event {
 	const separator = "; "
-	text, suffix := "reachable from other clusters", separator+s.encryption
+	text, suffix := "exported to remote clusters", separator+s.encryption
 
 	// The note may have a long list of clients, which must not displace the suffix.
 	if note := s.Access.Note; note != "" {
