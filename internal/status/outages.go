@@ -131,6 +131,9 @@ func (f *findings) checkOutages() {
 	f.outages = map[outage]int{}
 	services := map[impact.Obstacle][]impact.Service{}
 	for _, s := range all {
+		if s.Withdrawn { // checkWithdrawals reports it with its clients
+			continue
+		}
 		for _, o := range blame(s.Obstacles) {
 			services[o] = append(services[o], s)
 		}

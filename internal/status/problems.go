@@ -74,6 +74,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkCertificateRenewal,
 	(*findings).checkConfig,
 	(*findings).findCauses,
+	(*findings).checkWithdrawals,
 	(*findings).checkOutages,
 	(*findings).checkRequests,
 	(*findings).checkHosts,

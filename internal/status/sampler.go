@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 )
 
@@ -19,6 +20,8 @@ const (
 	restFactor = 100
 	// maxScanPause bounds that pause, and so the age of the metric of unavailable services.
 	maxScanPause = time.Minute
+	// namingTime is how long after a withdrawal the tunnel's clients are requested. It spans several rounds of the sampler.
+	namingTime = 5 * time.Second
 )
 
 // RunSampler keeps up to date what must not wait for a request, until ctx ends.
@@ -38,6 +41,9 @@ func (s *Server) RunSampler(ctx context.Context) error {
 			s.handler.scan(state)
 			nextScan = began.Add(min(restFactor*time.Since(began), maxScanPause))
 		}
+		if time.Since(s.handler.impact.LastWithdrawal()) < namingTime {
+			state.Reports.Watch() // the list of clients is large, so it is read only on demand
+		}
 	}
 	return nil
 }
@@ -56,15 +62,17 @@ func (h *handler) scan(state State) {
 	h.plaintext.Store(&plaintext)
 }
 
-// noteClients tells the impact tracker which services have local clients that were not denied.
+// noteClients tells the impact tracker which services have clients that were not denied, and who those are.
 func (h *handler) noteClients(r *collector.Snapshot) {
 	current := r.History.Current()
 	for _, t := range r.Traffic {
 		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
-		if t.From == h.about.Cluster && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
-			h.impact.NoteClient(discovery.Key(t.Service), t.To)
+		if t.Service != "" && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
+			isLocal := t.From == h.about.Cluster
+			h.impact.NoteUse(impact.Use{Service: discovery.Key(t.Service), From: t.From, To: t.To, IsLocal: isLocal, IsOpen: t.Open > 0})
 		}
 	}
+	h.impact.NameClients(r.Clients)
 }
 
 // noteStoppedPods updates the metric behind the problem PodsStopped. For a drained cluster that is only a note, and raises no alert.

@@ -189,14 +189,15 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 
 func (h *handler) status(w http.ResponseWriter, r *http.Request) {
 	state := h.state()
+	state.impact = *h.impact.Assess(state.world())
 	if h.hidesClients(r) {
+		state.impact.Withdrawn = withoutClients(state.impact.Withdrawn)
 		state.Tunnel.IdentityGaps = slices.Clone(state.Tunnel.IdentityGaps)
 		for i := range state.Tunnel.IdentityGaps {
 			state.Tunnel.IdentityGaps[i].Starting = ""
 		}
 	}
 
-	state.impact = *h.impact.Assess(state.world())
 	writeJSON(w, buildStatus(h.about, state))
 }
 

@@ -86,6 +86,7 @@ metadata: {name: ports, namespace: demo, annotations: {isthmus.dev/export: "true
 spec: {selector: {app: web}, ports: [`+ports.String()+`]}
 `)
 	defer m.east.kubectl(t, "-n demo delete service ports")
+	defer m.drainService(t, m.east, "demo", "ports")
 
 	for _, port := range []int{firstPort, firstPort + discovery.MaxPorts - 1} {
 		m.west.awaitCurl(t, fmt.Sprint("http://ports.demo.global:", port), "Name: east")

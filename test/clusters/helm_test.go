@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -214,6 +215,15 @@ func (s shop) awaitReport(t *testing.T, line, want string) {
 		}
 		return nil
 	})
+}
+
+// drainService precedes the deletion of a Service with clients in the tunnel. Otherwise status would have a problem for 15 minutes.
+func (s shop) drainService(t *testing.T, c *cluster, namespace, name string) {
+	c.kubectl(t, "-n "+namespace+" annotate --overwrite service "+name+" isthmus.dev/weight=0")
+	for _, viewer := range s.clusters {
+		s.awaitReport(t, "list --context "+viewer.name, `(?m)^.*\b`+name+`\b.* drained`)
+	}
+	time.Sleep(3 * time.Second) // each watcher scans its table once a second
 }
 
 // requirePage gets the URL that a command prints and keeps serving.

@@ -78,6 +78,7 @@ func (s shop) testOnlyPodIsReplaced(t *testing.T) {
 		}
 	}
 	defer func() { // the later tests expect a clean status
+		s.drainService(t, s.east, "shop", "solo-east")
 		inBoth("delete --ignore-not-found service/solo-west service/solo-east service/solo-balanced deployment/solo pod/nginx")
 		inBoth("delete pods -l app=solo --force --grace-period=0")
 	}()

@@ -81,6 +81,7 @@ spec: {internalTrafficPolicy: Local, selector: {app: orders}, ports: [{name: htt
 func (s shop) testInternalTrafficPolicy(t *testing.T) {
 	s.west.apply(t, nodeLocalExport)
 	t.Cleanup(func() { s.west.kubectl(t, "-n shop delete service node-local") })
+	defer s.drainService(t, s.west, "shop", "node-local")
 	clients := s.startLoad(t, s.east, "load", "http://node-local.shop.global.")
 
 	t.Run("ClusterIPWorksOnlyBesideServers", func(t *testing.T) {

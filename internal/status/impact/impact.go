@@ -36,6 +36,8 @@ type Service struct {
 	GlobalOnly bool `json:"globalOnly,omitempty"`
 	// Failing reports that most of its traffic fails after a failover. Package status sets it from what the tunnel has measured.
 	Failing bool `json:"failing,omitempty"`
+	// Withdrawn reports that the name has left the table while it had clients.
+	Withdrawn bool `json:"withdrawn,omitempty"`
 	// Route names the rule of the affected requests, if they have one.
 	Route string `json:"route,omitempty"`
 }

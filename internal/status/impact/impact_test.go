@@ -100,11 +100,11 @@ func TestWhenAnOutageCounts(t *testing.T) {
 		require.True(t, alarmAfter(time.Minute, 0, 1))
 		require.False(t, alarmAfter(0, 1, 1))
 
-		tracker.NoteClient("db.shop", "east")
+		tracker.NoteUse(localUse)
 		require.False(t, alarmAfter(5*time.Minute, 0, 0), "scaled to zero for lack of clients")
 		require.False(t, alarmAfter(0, 1, 1))
 
-		tracker.NoteClient("db.shop", "east")
+		tracker.NoteUse(localUse)
 		require.True(t, alarmAfter(time.Second, 0, 0))
 		require.True(t, alarmAfter(14*time.Minute, 0, 0))
 		require.False(t, alarmAfter(time.Minute, 0, 0))

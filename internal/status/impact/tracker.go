@@ -29,6 +29,8 @@ type Report struct {
 	Unavailable []Service
 	Dormant     []Service // no cluster can serve them either, but that may be intended
 	FailedOver  []Service
+	// Withdrawn has those of local and of remote clients. The former are also among Unavailable, unless they were drained.
+	Withdrawn []Withdrawal
 
 	// Served counts the .global names that some cluster serves on at least one port, and Unserved the others.
 	Served, Unserved int
@@ -40,7 +42,9 @@ type Tracker struct {
 
 	mu    sync.Mutex
 	since map[outage]onset
-	used  map[discovery.Key]use
+	used  map[discovery.Key]*usage
+	// lastWithdrawal is the latest time at which a name in used has left the table.
+	lastWithdrawal time.Time
 	// served is when each importing Service was last served. Its clients are invisible, so it is assumed to have some.
 	served map[discovery.Key]time.Time
 	// working has the .global names that the last assessment found served.
@@ -62,25 +66,10 @@ type outage struct {
 	route    string
 }
 
-type use struct {
-	at      time.Time
-	cluster string // that has served it
-}
-
-// NoteClient records that a local client is using a service. cluster is "" if none has accepted it.
-func (t *Tracker) NoteClient(service discovery.Key, cluster string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.used == nil {
-		t.used = map[discovery.Key]use{}
-	}
-	t.used[service] = use{time.Now(), cmp.Or(cluster, t.used[service].cluster)}
-}
-
 // assessment is the state of Assess.
 type assessment struct {
 	Report
-	used                map[discovery.Key]use
+	used                map[discovery.Key]time.Time // when each name last had a local client
 	served              map[discovery.Key]time.Time
 	before, since       map[outage]onset
 	wasWorking, working map[discovery.Key]bool
@@ -93,12 +82,19 @@ func (t *Tracker) Assess(w *World) *Report {
 		return &Report{}
 	}
 	t.mu.Lock()
-	maps.DeleteFunc(t.used, func(_ discovery.Key, u use) bool { return time.Since(u.at) > clientsStay })
+	t.forgetOldUses()
 	a := &assessment{
-		used: maps.Clone(t.used), served: map[discovery.Key]time.Time{}, before: t.since, since: map[outage]onset{},
+		used: map[discovery.Key]time.Time{}, served: map[discovery.Key]time.Time{}, before: t.since, since: map[outage]onset{},
 		wasWorking: t.working, working: make(map[discovery.Key]bool, len(t.working)),
 	}
 	maps.Copy(a.served, t.served)
+	for name, u := range t.used {
+		u.followTable(w, name)
+		a.addUsedName(w, name, u)
+		if !u.isTest && u.withdrawnAt.After(t.lastWithdrawal) {
+			t.lastWithdrawal = u.withdrawnAt
+		}
+	}
 	t.mu.Unlock()
 
 	maps.DeleteFunc(a.served, func(_ discovery.Key, at time.Time) bool { return time.Since(at) > clientsStay })
@@ -116,11 +112,8 @@ func (t *Tracker) Assess(w *World) *Report {
 		}
 		a.add(affected, a.served[key])
 	}
-	for name, u := range a.used {
-		if w.Revoked[u.cluster] && discovery.FindCluster(*w.Table.Records(), u.cluster) == nil && w.Table.Lookup(name) == nil {
-			a.add([]Service{{Name: name, Obstacles: []Obstacle{{Cluster: u.cluster, Reason: serving.Revoked}}}}, u.at)
-		}
-	}
+
+	slices.SortFunc(a.Withdrawn, func(x, y Withdrawal) int { return cmp.Compare(x.Name, y.Name) })
 	for _, list := range [][]Service{a.Unavailable, a.Dormant, a.FailedOver} {
 		slices.SortFunc(list, compareServices)
 		for i := range list {
@@ -136,6 +129,31 @@ func (t *Tracker) Assess(w *World) *Report {
 	return &report
 }
 
+// addUsedName records the last local client of a name, and reports the name if it has left the table.
+func (a *assessment) addUsedName(w *World, name discovery.Key, u *usage) {
+	hasLocalClients := time.Since(u.localAt) <= clientsStay
+	if hasLocalClients {
+		a.used[name] = u.localAt
+	}
+
+	isRevoked := !u.withdrawnAt.IsZero() && w.Revoked[u.server] && discovery.FindCluster(*w.Table.Records(), u.server) == nil
+	if isRevoked {
+		if hasLocalClients {
+			a.add([]Service{{Name: name, Obstacles: []Obstacle{{Cluster: u.server, Reason: serving.Revoked}}}}, u.localAt)
+		}
+		return
+	}
+
+	withdrawal, isReported := u.withdrawal(name)
+	if !isReported {
+		return
+	}
+	a.Withdrawn = append(a.Withdrawn, withdrawal)
+	if u.isInLastMinute(u.localAt) && !withdrawal.WasDrained {
+		a.Unavailable = append(a.Unavailable, Service{Name: name, Obstacles: []Obstacle{{Reason: serving.NotExported}}, Withdrawn: true})
+	}
+}
+
 // addGlobalName judges and counts the .global name of a service.
 func (a *assessment) addGlobalName(w *World, e *discovery.Entry) {
 	var affected []Service
@@ -146,7 +164,7 @@ func (a *assessment) addGlobalName(w *World, e *discovery.Entry) {
 	case w.isSuspect(e): // other checks report missing paths and ports
 		affected = slices.DeleteFunc(w.judge(GlobalName(e.Key)), isByConfiguration)
 	}
-	a.add(affected, lastUse.at)
+	a.add(affected, lastUse)
 
 	if slices.ContainsFunc(affected, isWholeOutage) || !w.hasPath(e) {
 		a.Unserved++

@@ -32,13 +32,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/model/selftest"
 )
 
 const (
 	// Namespace is where connect and kustomize install Isthmus. Helm can use another: see [Cluster.FindNamespace].
 	Namespace = "isthmus"
 	// TestNamespace holds the connectivity test's objects, and is deleted afterwards.
-	TestNamespace = "isthmus-test"
+	TestNamespace = selftest.Namespace
 	// FieldManager owns what connect writes.
 	FieldManager = "isthmus-connect"
 	// RequestTimeout limits a request to an API server.

@@ -29,6 +29,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/selftest"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dnscause"
 	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 )
@@ -85,7 +86,7 @@ spec:
 `
 
 // Host returns the name of the test server in the clusterset.
-func (s *Site) Host() string { return s.testHost("hello-" + s.Name) }
+func (s *Site) Host() string { return s.testHost(selftest.HelloService(s.Name)) }
 
 func (s *Site) testHost(service string) string {
 	return service + "." + kubeclient.TestNamespace + "." + values.Zones(s.Values)[0]
@@ -122,7 +123,7 @@ func DeleteServer(ctx context.Context, c *kubeclient.Cluster) error {
 	// Kubernetes deletes the Pods of a namespace first. Its exports would be without any for some seconds, which makes
 	// `isthmus failover check` fail. An error here changes only that.
 	services := c.Client.CoreV1().Services(kubeclient.TestNamespace)
-	for _, name := range []string{"hello-" + c.Name, "addr-" + c.Name} {
+	for _, name := range []string{selftest.HelloService(c.Name), selftest.AddressService(c.Name)} {
 		_ = services.Delete(ctx, name, metav1.DeleteOptions{})
 	}
 	return kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, kubeclient.TestNamespace, metav1.DeleteOptions{}))
@@ -134,7 +135,7 @@ func (s *Site) PlannedObjects(image string, clients []string, podFields string) 
 	// The values come from the cluster. Unquoted, they could add objects, which would be applied with the user's permissions.
 	manifests := strings.NewReplacer(
 		"IMAGE", strconv.Quote(image),
-		"SERVICE", strconv.Quote("hello-"+s.Name),
+		"SERVICE", strconv.Quote(selftest.HelloService(s.Name)),
 		"CLUSTER", strconv.Quote(s.Name),
 		"OWN_NAMESPACE", strconv.Quote(s.Namespace),
 	).Replace(testManifests)
@@ -270,7 +271,7 @@ func (s *Site) addressService() string {
 	if values.ExposeMode.Get(s.Values) != config.ExposeTunnel {
 		return ""
 	}
-	return "addr-" + s.Name
+	return selftest.AddressService(s.Name)
 }
 
 // ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address, and reports whether it has warned. The
