@@ -235,11 +235,32 @@ func (c *conversion) awaitWatcher(ctx context.Context, what string, isMet func(e
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	selector := fields.Set{"involvedObject.uid": string(c.svc.UID), "reason": "ImportProblem"}.String()
+
+	selector := fields.Set{"involvedObject.uid": string(c.svc.UID)}.String()
 	events, listErr := c.cluster.Client.CoreV1().Events(c.svc.Namespace).List(ctx, metav1.ListOptions{FieldSelector: selector})
-	if listErr != nil || len(events.Items) == 0 {
-		return fmt.Errorf("%w: check `isthmus status`, and run the command again", err)
+	if listErr == nil {
+		if problem := currentImportProblem(events.Items); problem != "" {
+			return fmt.Errorf("%w: %q. Then run the command again", err, problem)
+		}
 	}
-	last := slices.MaxFunc(events.Items, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
-	return fmt.Errorf("%w: %q. Then run the command again", err, last.Message)
+	return fmt.Errorf("%w: check `isthmus status`, and run the command again", err)
+}
+
+// currentImportProblem returns the message of a Service's last ImportProblem, or "". That Event outlives its cause by an hour, but
+// the watcher follows it with Imported after a repair.
+func currentImportProblem(events []corev1.Event) string {
+	var problem corev1.Event
+	for _, e := range events {
+		if e.Reason == "ImportProblem" && !e.LastTimestamp.Before(&problem.LastTimestamp) {
+			problem = e
+		}
+	}
+
+	isRepair := func(e corev1.Event) bool {
+		return e.Reason == "Imported" && problem.LastTimestamp.Before(&e.LastTimestamp)
+	}
+	if slices.ContainsFunc(events, isRepair) {
+		return ""
+	}
+	return problem.Message
 }

@@ -298,6 +298,9 @@ func (c *Cluster) PodStartError(ctx context.Context, namespace, image string) er
 	if err != nil {
 		return err
 	}
+
+	// The latest come first, because the cause of an earlier refusal may have been repaired.
+	slices.SortStableFunc(events.Items, compareNewestFirst)
 	for _, e := range events.Items {
 		if time.Since(e.LastTimestamp.Time) < 2*errorTolerance && c.lacksPods(ctx, e.InvolvedObject) {
 			return fmt.Errorf("the cluster rejects Pods of %s: %s: allow them in the namespace %s", e.InvolvedObject.Name, e.Message, namespace)

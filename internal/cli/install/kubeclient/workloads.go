@@ -1,6 +1,7 @@
 package kubeclient
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -78,7 +79,7 @@ func (c *Cluster) readDeployment(ctx context.Context, d *appsv1.Deployment) work
 	for _, condition := range d.Status.Conditions {
 		isFailing := condition.Type == appsv1.DeploymentReplicaFailure && condition.Status == corev1.ConditionTrue
 		if isFailing && condition.Reason == "FailedCreate" {
-			w.refusal = condition.Message
+			w.refusal = cmp.Or(c.findReplicaSetRefusal(ctx, d), condition.Message)
 		}
 	}
 
@@ -110,17 +111,49 @@ func (c *Cluster) listPods(ctx context.Context, namespace string, labels *metav1
 	return list.Items, nil
 }
 
+// latestRefusal returns the last Event that says why one of some controllers could not create a Pod, or nil.
+func (c *Cluster) latestRefusal(ctx context.Context, namespace string, matches func(corev1.ObjectReference) bool) *corev1.Event {
+	events, err := c.Client.CoreV1().Events(namespace).List(ctx, metav1.ListOptions{FieldSelector: "reason=FailedCreate"})
+	if err != nil {
+		return nil
+	}
+
+	slices.SortStableFunc(events.Items, compareNewestFirst)
+	for i := range events.Items {
+		if matches(events.Items[i].InvolvedObject) {
+			return &events.Items[i]
+		}
+	}
+	return nil
+}
+
+func compareNewestFirst(a, b corev1.Event) int { return b.LastTimestamp.Compare(a.LastTimestamp.Time) }
+
+// refusalText drops what the Event's recorder and the controller put before the API server's words.
+func refusalText(e *corev1.Event) string {
+	text := strings.TrimPrefix(e.Message, "(combined from similar events): ")
+	return strings.TrimPrefix(text, "Error creating: ")
+}
+
+// findReplicaSetRefusal returns why a Deployment has last failed to create a Pod, or "". Its condition ReplicaFailure keeps the first
+// cause until a Pod is created, even if that cause was repaired.
+func (c *Cluster) findReplicaSetRefusal(ctx context.Context, d *appsv1.Deployment) string {
+	latest := c.latestRefusal(ctx, d.Namespace, func(o corev1.ObjectReference) bool {
+		hash, hasPrefix := strings.CutPrefix(o.Name, d.Name+"-") // the name tells the owner, without a permission for ReplicaSets
+		return o.Kind == "ReplicaSet" && hasPrefix && !strings.Contains(hash, "-")
+	})
+	if latest == nil {
+		return ""
+	}
+	return refusalText(latest)
+}
+
 // findRefusal returns why a DaemonSet cannot create Pods, or "". Only its Events say that.
 func (c *Cluster) findRefusal(ctx context.Context, d *appsv1.DaemonSet) string {
-	events, err := c.Client.CoreV1().Events(d.Namespace).List(ctx, metav1.ListOptions{FieldSelector: "reason=FailedCreate"})
-	if err != nil {
+	latest := c.latestRefusal(ctx, d.Namespace, func(o corev1.ObjectReference) bool { return o.UID == d.UID })
+	if latest == nil {
 		return ""
 	}
-	refusals := slices.DeleteFunc(events.Items, func(e corev1.Event) bool { return e.InvolvedObject.UID != d.UID })
-	if len(refusals) == 0 {
-		return ""
-	}
-	latest := slices.MaxFunc(refusals, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
 
 	// An Event outlives its cause by an hour. Both times are whole seconds, and a refusal that lasts has later Events.
 	pods, err := c.listPods(ctx, d.Namespace, d.Spec.Selector, "")
@@ -128,10 +161,7 @@ func (c *Cluster) findRefusal(ctx context.Context, d *appsv1.DaemonSet) string {
 	if err != nil || slices.ContainsFunc(pods, isCreatedSince) {
 		return ""
 	}
-
-	// Drop what the Event's recorder and the controller put before the API server's words.
-	refusal := strings.TrimPrefix(latest.Message, "(combined from similar events): ")
-	return strings.TrimPrefix(refusal, "Error creating: ")
+	return refusalText(latest)
 }
 
 func (w workload) findings() (all []finding.Finding) {
@@ -144,11 +174,15 @@ func (w workload) findings() (all []finding.Finding) {
 		})
 	}
 
-	if pod, condition := w.longestUnschedulable(); pod != "" {
+	if pod, condition := w.longestUnschedulable(); pod != nil {
+		remedy := "add or free a node"
+		if node := requiredNode(pod); node != "" {
+			remedy = "free the node " + printableReason(node)
+		}
 		found := finding.Finding{
 			Code:   finding.PodsUnschedulable,
-			Text:   fmt.Sprintf("Kubernetes cannot schedule the Pod %s: %s", pod, printableReason(condition.Message)),
-			Remedy: "add or free a node, or change the resources and tolerations of " + w.name,
+			Text:   fmt.Sprintf("Kubernetes cannot schedule the Pod %s: %s", pod.Name, printableReason(condition.Message)),
+			Remedy: remedy + ", or change the resources and tolerations of " + w.name,
 		}
 		if time.Since(condition.LastTransitionTime.Time) < scheduleTime {
 			found.Severity = finding.Note
@@ -159,8 +193,8 @@ func (w workload) findings() (all []finding.Finding) {
 	return all
 }
 
-// longestUnschedulable returns the name of the Pod that has had no node for the longest time, or "", and the condition that says so.
-func (w workload) longestUnschedulable() (name string, oldest corev1.PodCondition) {
+// longestUnschedulable returns the Pod that has had no node for the longest time, or nil, and the condition that says so.
+func (w workload) longestUnschedulable() (longest *corev1.Pod, oldest corev1.PodCondition) {
 	for i := range w.unscheduled {
 		pod := &w.unscheduled[i]
 		j := slices.IndexFunc(pod.Status.Conditions, func(c corev1.PodCondition) bool {
@@ -170,11 +204,28 @@ func (w workload) longestUnschedulable() (name string, oldest corev1.PodConditio
 			continue
 		}
 
-		if condition := pod.Status.Conditions[j]; name == "" || condition.LastTransitionTime.Before(&oldest.LastTransitionTime) {
-			name, oldest = pod.Name, condition
+		if condition := pod.Status.Conditions[j]; longest == nil || condition.LastTransitionTime.Before(&oldest.LastTransitionTime) {
+			longest, oldest = pod, condition
 		}
 	}
-	return name, oldest
+	return longest, oldest
+}
+
+// requiredNode returns the node to which a DaemonSet has bound its Pod, or "".
+func requiredNode(pod *corev1.Pod) string {
+	affinity := pod.Spec.Affinity
+	if affinity == nil || affinity.NodeAffinity == nil || affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+		return ""
+	}
+
+	for _, term := range affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms {
+		for _, field := range term.MatchFields {
+			if field.Key == metav1.ObjectNameField && field.Operator == corev1.NodeSelectorOpIn && len(field.Values) == 1 {
+				return field.Values[0]
+			}
+		}
+	}
+	return ""
 }
 
 func printableReason(message string) string {

@@ -77,6 +77,38 @@ func refusalOf(owner string, age time.Duration) *corev1.Event {
 	}
 }
 
+// replicaSetRefusal returns an Event of a ReplicaSet.
+func replicaSetRefusal(replicaSet string, age time.Duration, cause string) *corev1.Event {
+	e := refusalOf(replicaSet, age)
+	e.Name += "." + age.String()
+	e.InvolvedObject.Kind, e.InvolvedObject.Namespace, e.InvolvedObject.Name = "ReplicaSet", Namespace, replicaSet
+	e.Message = "Error creating: " + cause
+	return e
+}
+
+func TestPodStartErrorNamesTheLatestRefusal(t *testing.T) {
+	replicas := &appsv1.ReplicaSet{ObjectMeta: ownMeta("isthmus-watcher-5d9c"), Spec: appsv1.ReplicaSetSpec{Replicas: new(int32(2))}}
+	repaired, current := replicaSetRefusal(replicas.Name, 2*time.Second, "quota"), replicaSetRefusal(replicas.Name, time.Second, "webhook")
+	repaired.Name, current.Name = "a", "b" // the order of a list
+	repaired.LastTimestamp, current.LastTimestamp = metav1.NewTime(time.Now().Add(-time.Second)), metav1.Now()
+
+	c := &Cluster{Client: fakekube.New(replicas, repaired, current)}
+	require.ErrorContains(t, c.PodStartError(t.Context(), Namespace, "image"), "webhook")
+}
+
+func TestUnschedulableAgentNamesItsNode(t *testing.T) {
+	pod := unschedulablePodOf("isthmus-agent", time.Hour)
+	node := corev1.NodeSelectorRequirement{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{"n2"}}
+	terms := []corev1.NodeSelectorTerm{{MatchFields: []corev1.NodeSelectorRequirement{node}}}
+	pod.Spec.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
+		RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{NodeSelectorTerms: terms},
+	}}
+
+	found := (&Cluster{Client: fakekube.New(agentsOn(2, 1), pod)}).checkWorkloads(t.Context())
+	require.Len(t, found, 1)
+	require.Equal(t, "free the node n2, or change the resources and tolerations of isthmus-agent", found[0].Remedy)
+}
+
 func TestCheckWorkloads(t *testing.T) {
 	const agent, watcher = "isthmus-agent", "isthmus-watcher"
 	foreign := watchersWith("failed quota: cpu")
@@ -106,6 +138,17 @@ func TestCheckWorkloads(t *testing.T) {
 		"a quota refuses a watcher": {
 			objects: []runtime.Object{watchersWith("failed quota: cpu")},
 			want:    "Kubernetes refuses to create Pods of isthmus-watcher: failed quota: cpu",
+		},
+		"the quota was raised, and a webhook refuses next": {
+			objects: []runtime.Object{
+				watchersWith("failed quota: cpu"), replicaSetRefusal(watcher+"-5d9c", time.Hour, "failed quota: cpu"),
+				replicaSetRefusal(watcher+"-5d9c", time.Minute, "denied by a webhook"),
+				replicaSetRefusal(watcher+"-ui-7b8f", time.Second, "another Deployment's cause"),
+			},
+			want: "Kubernetes refuses to create Pods of isthmus-watcher: denied by a webhook",
+		},
+		"a watcher was created after its refusal": {
+			objects: []runtime.Object{watchersWith(""), replicaSetRefusal(watcher+"-5d9c", time.Minute, "failed quota: cpu")},
 		},
 		"a webhook returns pages with escape sequences": {
 			objects: []runtime.Object{watchersWith("\x1b" + strings.Repeat("x", 1000))},
