@@ -43,6 +43,18 @@ var (
 		in.west.addTunnel()
 		in.east.addTunnel()
 	}}
+	// As with a NetworkPolicy, which the kubelet's probes pass, the server stays ready behind a firewall.
+	uncheckedTunnel = setUp{"hosts with the tunnel and no check", func(in *installation) {
+		tunnel.apply(in)
+		in.east.edit("watcher.yaml", "check: tcp", "check: none")
+	}}
+	// The commands of this test do not come from loopback, so by default they would get no list of clients.
+	openReports = setUp{"hosts with the tunnel and open reports", func(in *installation) {
+		tunnel.apply(in)
+		for _, s := range []*site{in.west, in.east} {
+			s.files["watcher.yaml"] += "security: {restrictWatcherReports: false}\n"
+		}
+	}}
 	slowChecks = setUp{"hosts with the default checks", func(in *installation) {
 		in.west.edit("watcher.yaml", "health: {interval: 1s, timeout: 1s}\n", "")
 		in.east.edit("watcher.yaml", "health: {interval: 1s, timeout: 1s}\n", "")
@@ -58,13 +70,32 @@ type scenario struct {
 	// before changes the installation before it starts, and fault after the client's first success.
 	before, fault func(*installation)
 
-	// ask is a command and a site, as in "status west". It must exit with code, and print what matches want.
+	// ask is a command and its sites, as in "status west". In each, it must exit with code, and print what matches want.
 	ask  string
 	code int
 	want string
+	// within is how soon after the fault it must do so, if the product promises that.
+	within time.Duration
+	// repair follows, if it is set. Both sites must then be healthy again.
+	repair func(*installation)
 }
 
 func stopServer(in *installation) { require.NoError(in.t, in.server.Close()) }
+
+// withdrawService is what a team does that has forgotten a client.
+func withdrawService(in *installation) {
+	time.Sleep(2 * time.Second) // the watchers count clients from their first reading of the counters, a second after their start
+	require.NoError(in.t, in.request())
+	in.east.rewrite("watcher.yaml", servicesLine.ReplaceAllString(in.east.files["watcher.yaml"], "services: []"))
+}
+
+func restoreService(in *installation) { in.east.rewrite("watcher.yaml", in.east.files["watcher.yaml"]) }
+
+// dropPackets is a firewall in front of the server. It exists only in the test's network namespace.
+func dropPackets(in *installation) {
+	in.nft("add table inet t%[1]d { chain input { type filter hook input priority 0; tcp dport %[1]d ip daddr %[2]s drop; }; }",
+		in.port, in.east.machine)
+}
 
 var scenarios = []scenario{
 	{name: "nothing is wrong", setUp: plain},
@@ -160,6 +191,15 @@ var scenarios = []scenario{
 		ask:    "status west", want: `^2 clusters, all reachable; no DNS agent is connected to this watcher\n`,
 	},
 	{
+		name: "the Corefile has only a name server", setUp: plain,
+		before: func(in *installation) {
+			in.west.edit("Corefile", "global {", "example.com {")
+			in.west.edit("Corefile", "isthmus {", "isthmus {\n        published")
+		},
+		fault: func(in *installation) { in.west.awaitMetric("isthmus_replica_agents 1") },
+		ask:   "status west", want: `^2 clusters, all reachable; no DNS agent is connected to this watcher\n(?s).*DNS agents: 0,`,
+	},
+	{
 		name: "the agent dies", setUp: tunnel,
 		fault: func(in *installation) { in.west.agent.Kill() },
 		ask:   "status west", want: `^2 clusters, all reachable; no DNS agent is connected to this watcher\n`,
@@ -188,6 +228,22 @@ var scenarios = []scenario{
 		name: "a server on the client's host has the service's port", setUp: tunnel,
 		before: func(in *installation) { in.listenOn = "" }, // all addresses of the network namespace
 		ask:    "status west", code: 1, want: `port 90\d\d`,
+	},
+
+	// Outages that a team causes itself.
+	{
+		name: "a service in use is withdrawn", setUp: openReports, fault: withdrawService, repair: restoreService,
+		ask: "status west east", code: 1,
+		want: `^shop/web was withdrawn \d+s ago, while it had clients in west, most recently an unidentified one in west\n`,
+	},
+	{
+		name: "a firewall drops the tunnel's packets", setUp: uncheckedTunnel,
+		fault: func(in *installation) {
+			dropPackets(in)
+			in.connect() // the first client
+		},
+		repair: func(in *installation) { in.nft("delete table inet t%d", in.port) },
+		ask:    "status east", code: 1, want: `^clients in remote clusters cannot use shop/web:90\d\d here`, within: 15 * time.Second,
 	},
 
 	// Kubernetes.
@@ -274,18 +330,35 @@ func (s scenario) run(in *installation) {
 		return
 	}
 
-	command, name, _ := strings.Cut(s.ask, " ")
-	asked := map[string]*site{"west": in.west, "east": in.east}[name]
+	command, names, _ := strings.Cut(s.ask, " ")
+	for name := range strings.FieldsSeq(names) {
+		s.awaitDiagnosis(in, map[string]*site{"west": in.west, "east": in.east}[name], command)
+	}
+
+	if s.repair != nil {
+		s.repair(in)
+		in.requireHealth()
+	}
+}
+
+// awaitDiagnosis waits until a command names the cause, while the client fails.
+func (s scenario) awaitDiagnosis(in *installation, asked *site, command string) {
 	began := time.Now()
 	var output string
 	var code int
+	var took time.Duration
 	wait.Within(in.t, startupTime, func(try wait.Try) {
 		output, code = asked.diagnose(command)
 		require.Regexp(try, s.want, output)
 		require.Equal(try, s.code, code, output)
+		took = time.Since(began)
 		require.Error(try, in.request(), "the client works")
 	})
-	in.t.Logf("after %.1f s:\n%s", time.Since(began).Seconds(), output)
+
+	in.t.Logf("after %.1f s:\n%s", took.Seconds(), output)
+	if s.within > 0 {
+		require.LessOrEqual(in.t, took, s.within)
+	}
 }
 
 // requireHealth waits until the client works, and neither command finds anything.

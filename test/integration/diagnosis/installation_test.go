@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -101,6 +104,32 @@ func (s *site) edit(file, from, to string) {
 	s.files[file] = strings.ReplaceAll(s.files[file], from, to)
 }
 
+// rewrite replaces a file of a running site.
+func (s *site) rewrite(file, text string) {
+	require.NoError(s.t, os.WriteFile(s.path(file+".new"), []byte(text), 0o600))
+	require.NoError(s.t, os.Rename(s.path(file+".new"), s.path(file)))
+}
+
+// get returns a page of the site's watcher.
+func (s *site) get(try wait.Try, path string) string {
+	response, err := http.Get("http://" + s.host + ":8080" + path)
+	require.NoError(try, err)
+	defer response.Body.Close()
+
+	body, err := io.ReadAll(response.Body)
+	require.NoError(try, err)
+	return string(body)
+}
+
+func (s *site) awaitMetric(line string) {
+	wait.For(s.t, func(try wait.Try) { require.Contains(try, s.get(try, "/metrics"), "\n"+line+"\n") })
+}
+
+func (in *installation) nft(format string, args ...any) {
+	out, err := exec.Command(need.Program(in.t, "nft"), fmt.Sprintf(format, args...)).CombinedOutput()
+	require.NoError(in.t, err, "%s", out)
+}
+
 func (s *site) addTunnel() {
 	s.files["watcher.yaml"] += fmt.Sprintf("expose: tunnel\ntunnel: {listen: \"%s:7947\"}\n", s.host)
 }
@@ -146,19 +175,33 @@ func listen(t *testing.T, address string, port int) net.Listener {
 	return l
 }
 
-// request looks the name up at west's agent, connects, and expects the greeting of east's server.
-func (in *installation) request() error {
+// dial looks the name up at west's agent, and connects.
+func (in *installation) dial() (net.Conn, error) {
 	dialAgent := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, in.west.resolver+":53")
 	}
-	dialer := net.Dialer{Timeout: 5 * time.Second, Resolver: &net.Resolver{PreferGo: true, Dial: dialAgent}}
-	conn, err := dialer.Dial("tcp4", fmt.Sprint("web.shop.global.:", in.port))
+	dialer := net.Dialer{Timeout: clientTimeout, Resolver: &net.Resolver{PreferGo: true, Dial: dialAgent}}
+	return dialer.Dial("tcp4", fmt.Sprint("web.shop.global.:", in.port))
+}
+
+const clientTimeout = 5 * time.Second
+
+// connect starts a client that gives up after two seconds, without waiting for that.
+func (in *installation) connect() {
+	conn, err := in.dial()
+	require.NoError(in.t, err)
+	time.AfterFunc(2*time.Second, func() { conn.Close() })
+}
+
+// request connects, and expects the greeting of east's server.
+func (in *installation) request() error {
+	conn, err := in.dial()
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 
-	_ = conn.SetDeadline(time.Now().Add(dialer.Timeout))
+	_ = conn.SetDeadline(time.Now().Add(clientTimeout))
 	greeting, err := io.ReadAll(conn)
 	if string(greeting) != in.server.Addr().String() {
 		return errors.Join(fmt.Errorf("the greeting is %q", greeting), err)
