@@ -157,7 +157,8 @@ func TestReport(t *testing.T) {
 		svc.Annotations = map[string]string{export.AnnotationExport: "true", export.AnnotationGateway: "192.0.2.1:15443"}
 	})
 	wait.Within(t, optionalSyncTimeout, func(try wait.Try) {
-		const want = "Normal Exported: exported to remote clusters; its gateways listen on port 15443 instead of 8080; not encrypted by Isthmus"
+		const want = "Normal Exported: exported to remote clusters; its gateways listen on port 15443 instead of 8080; " +
+			"not encrypted by Isthmus"
 		require.Equal(try, want, w.eventText("shop", "ported"))
 	})
 

@@ -67,7 +67,8 @@ func (h *handler) noteClients(r *collector.Snapshot) {
 	current := r.History.Current()
 	for _, t := range r.Traffic {
 		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
-		if t.Service != "" && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
+		hasClients := t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0
+		if hasClients && t.Service != "" {
 			isLocal := t.From == h.about.Cluster
 			h.impact.NoteUse(impact.Use{Service: discovery.Key(t.Service), From: t.From, To: t.To, IsLocal: isLocal, IsOpen: t.Open > 0})
 		}

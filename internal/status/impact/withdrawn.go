@@ -2,6 +2,7 @@ package impact
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -42,7 +43,7 @@ type Use struct {
 	IsOpen  bool   // some connections have not ended
 }
 
-// usage is what is remembered of a name with clients. Its slices are replaced, and never modified.
+// usage is what is remembered of a name with clients. Reports share clients, so that is replaced and never modified.
 type usage struct {
 	localAt  time.Time            // when it last had a local client
 	openAt   time.Time            // when it last had an open connection
@@ -132,12 +133,10 @@ func (u *usage) isInLastMinute(at time.Time) bool {
 // forgetOldUses drops the names that have had no client and no withdrawal for clientsStay. The caller holds the lock.
 func (t *Tracker) forgetOldUses() {
 	for name, u := range t.used {
-		for cluster, at := range u.clusters {
-			isReported := time.Since(u.withdrawnAt) < clientsStay
-			if time.Since(at) > clientsStay && !isReported {
-				delete(u.clusters, cluster)
-			}
+		if time.Since(u.withdrawnAt) < clientsStay {
+			continue
 		}
+		maps.DeleteFunc(u.clusters, func(_ string, at time.Time) bool { return time.Since(at) > clientsStay })
 		if len(u.clusters) == 0 {
 			delete(t.used, name)
 		}
@@ -159,7 +158,8 @@ func (u *usage) followTable(w *World, name discovery.Key) {
 		return
 	}
 
-	u.listedAt, u.withdrawnAt = time.Now(), time.Time{}
+	u.listedAt = time.Now()
+	u.withdrawnAt = time.Time{}
 	u.clients, u.moreClients = nil, 0
 	u.isTest = !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
 		return !selftest.IsExport(c.Cluster, namespace, service)

@@ -84,11 +84,11 @@ func TestWhichWithdrawalsCount(t *testing.T) {
 	twoExports := worldOf(map[string][2]uint32{"north": {1, 1}})
 
 	for name, tt := range map[string]row{
-		"local clients":              {use: localUse, before: exported(), want: "outage"},
-		"remote clients":             {use: remoteUse, before: exported(), want: "problem"},
-		"no client in its last time": {use: localUse, idle: time.Minute, before: exported()},
-		"the counters come late":     {use: localUse, want: "outage"},
-		"it was never exported":      {use: impact.Use{Service: "db.shop", From: "west", IsLocal: true}},
+		"local clients":          {use: localUse, before: exported(), want: "outage"},
+		"remote clients":         {use: remoteUse, before: exported(), want: "problem"},
+		"no client for a minute": {use: localUse, idle: time.Minute, before: exported()},
+		"the counters come late": {use: localUse, want: "outage"},
+		"it was never exported":  {use: impact.Use{Service: "db.shop", From: "west", IsLocal: true}},
 
 		"weight 0":               {use: localUse, before: withExport(withdrawn(), east, "db.shop", true), want: "note"},
 		"a drained cluster":      {use: localUse, before: withExport(withdrawn(), drainedEast, "db.shop", false), want: "note"},

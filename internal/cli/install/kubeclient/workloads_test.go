@@ -88,9 +88,11 @@ func replicaSetRefusal(replicaSet string, age time.Duration, cause string) *core
 
 func TestPodStartErrorNamesTheLatestRefusal(t *testing.T) {
 	replicas := &appsv1.ReplicaSet{ObjectMeta: ownMeta("isthmus-watcher-5d9c"), Spec: appsv1.ReplicaSetSpec{Replicas: new(int32(2))}}
-	repaired, current := replicaSetRefusal(replicas.Name, 2*time.Second, "quota"), replicaSetRefusal(replicas.Name, time.Second, "webhook")
+	repaired := replicaSetRefusal(replicas.Name, 0, "quota")
+	current := replicaSetRefusal(replicas.Name, 0, "webhook")
 	repaired.Name, current.Name = "a", "b" // the order of a list
-	repaired.LastTimestamp, current.LastTimestamp = metav1.NewTime(time.Now().Add(-time.Second)), metav1.Now()
+	repaired.LastTimestamp = metav1.NewTime(time.Now().Add(-time.Second))
+	current.LastTimestamp = metav1.Now()
 
 	c := &Cluster{Client: fakekube.New(replicas, repaired, current)}
 	require.ErrorContains(t, c.PodStartError(t.Context(), Namespace, "image"), "webhook")
