@@ -221,6 +221,18 @@ func (h *handler) services(w http.ResponseWriter, r *http.Request) {
 	}
 	state := h.state()
 	v.world, v.zone = state.world(), h.about.Zone
+
+	switch query.Get("unserved") {
+	case "", "false":
+	case "true": // without an ETag, because the verdict also depends on recent clients
+		v.isWanted = h.impact.FindUnserved(v.world)
+		writeJSON(w, state.listServices(h.about.Cluster, v))
+		return
+	default:
+		http.Error(w, "unserved: want true or false", http.StatusBadRequest)
+		return
+	}
+
 	// The web UI polls, and usually nothing has changed.
 	health := crc32.ChecksumIEEE(fmt.Append(nil, v.world.Troubled, v.world.Observed)) // prints maps in order
 	tag := fmt.Sprintf(`"%d.%d.%d.%t.%x"`, h.about.Started.UnixNano(), state.Table.Generation(), len(state.Outdated), state.Exposes, health)

@@ -558,6 +558,7 @@ func TestBadRequests(t *testing.T) {
 		code         int
 	}{
 		{http.MethodGet, "/api/v1/services?limit=0", http.StatusBadRequest},
+		{http.MethodGet, "/api/v1/services?unserved=1", http.StatusBadRequest},
 		{http.MethodGet, "/api/v1/services?limit=10001", http.StatusBadRequest},
 		{http.MethodGet, "/api/v1/services?limit=x", http.StatusBadRequest},
 		{http.MethodGet, "/api/v1/explain", http.StatusBadRequest},

@@ -164,6 +164,8 @@ type serviceQuery struct {
 
 	zone  string
 	world *impact.World // may be nil
+	// isWanted further restricts the list, unless it is nil.
+	isWanted func(discovery.Key) bool
 }
 
 // matcher returns the test for search: a part of a service's name in any printed form, or the name of a cluster that exports it.
@@ -200,6 +202,10 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 		scan = func(f func(*discovery.Entry) bool) { table.Visit([]discovery.Key{v.name}, f) }
 	}
 	scan(func(e *discovery.Entry) bool {
+		if v.isWanted != nil && !v.isWanted(e.Key) {
+			return true
+		}
+
 		in, _ := e.Key.Split()
 		if (v.namespace == "" || in == v.namespace) && (last == "" || compareKeys(e.Key, last) < 0) &&
 			matches(e) && (v.after == "" || pageCursor(e.Key) > v.after) {

@@ -173,6 +173,12 @@ func TestNamesAreCounted(t *testing.T) {
 	} {
 		got := new(impact.Tracker).Assess(tt.world)
 		require.Equal(t, tt.want, [2]int{got.Served, got.Unserved}, name)
+
+		isUnserved := new(impact.Tracker).FindUnserved(tt.world)
+		tt.world.Table.Scan(func(e *discovery.Entry) bool {
+			require.Equal(t, got.Unserved > 0, isUnserved(e.Key), name)
+			return true
+		})
 	}
 }
 

@@ -232,6 +232,16 @@ func mayBeIntended(s Service, began onset) bool {
 	})
 }
 
+// FindUnserved assesses a world, and returns a test for the names of its table that Report.Unserved counts.
+func (t *Tracker) FindUnserved(w *World) func(discovery.Key) bool {
+	t.Assess(w)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	working := t.working // each assessment has its own map
+	return func(name discovery.Key) bool { return w.Source != nil && !working[name] }
+}
+
 var unavailableMetric = prometheus.NewDesc("isthmus_services_unavailable",
 	"1 for each service whose .global name, ordinary name or route no cluster can serve to local clients. The series without a name counts those beyond the first 100.", []string{"name"}, nil)
 
