@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -25,6 +26,8 @@ type cluster struct {
 	private  bool // it accepts no connections
 	relay    bool
 	switches switches
+
+	brokenManifests atomic.Pointer[[]string] // see reportManifests
 }
 
 // firstDNSPort is that of west's agent, and of the name servers, which have their own addresses.

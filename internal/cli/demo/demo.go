@@ -111,6 +111,9 @@ func assemble(o Options, clusters []*cluster, logs io.Writer) ([]lifecycle.Part,
 		parts = append(parts, lifecycle.Part{
 			Name: "watcher of " + c.name,
 			Run:  func(ctx context.Context) error { return superviseWatcher(ctx, w, c, o, log) },
+		}, lifecycle.Part{
+			Name: "manifests of " + c.name,
+			Run:  func(ctx context.Context) error { return reportManifests(ctx, c, o.Out, manifestPollInterval) },
 		})
 	}
 	options := agent.Options{File: "Corefile", Quiet: true, Output: logs, Version: o.Version}

@@ -5,6 +5,7 @@ import (
 	"context"
 	_ "embed" // the panel
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -162,39 +163,71 @@ func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 		if !c.private {
 			state["gateway"] = !c.switches.gateway.Load()
 		}
+		if broken := c.brokenManifests.Load(); broken != nil && len(*broken) > 0 {
+			state["brokenManifests"] = *broken
+		}
 		all = append(all, state)
 	}
 	_ = json.NewEncoder(w).Encode(all) // fails only when the client has gone
 }
 
 func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
-	percent, err := strconv.ParseInt(cmp.Or(r.FormValue("percent"), "100"), 10, 64)
-	if err != nil || percent < 0 || percent > 100 {
-		http.Error(w, "percent: want a number from 0 to 100", http.StatusBadRequest)
-		return
+	err := r.ParseForm()
+	if err == nil {
+		err = p.applySwitch(r.Form)
 	}
-
-	name := cmp.Or(r.FormValue("cluster"), p.clusters[0].name)
-	i := slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == name })
-	if i < 0 {
-		http.Error(w, fmt.Sprintf("unknown cluster %.64q: use a name that GET /switch lists", name), http.StatusBadRequest)
-		return
-	}
-
-	s, off := &p.clusters[i].switches, r.FormValue("on") == "false"
-	switch r.FormValue("what") {
-	case "cluster":
-		s.all.Store(off)
-	case "503":
-		if off {
-			percent = 0
-		}
-		s.failing.Store(percent)
-	case "gateway", "":
-		s.gateway.Store(off)
-	default:
-		http.Error(w, "what: want cluster, gateway or 503", http.StatusBadRequest)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	p.listSwitches(w, r)
+}
+
+// applySwitch sets the switch that a form names, by default west's gateway. It changes nothing if any part of the form is invalid.
+func (p *page) applySwitch(form url.Values) error {
+	for name, values := range form {
+		if !slices.Contains([]string{"cluster", "what", "on", "percent"}, name) {
+			return fmt.Errorf("unknown parameter %.64q: use cluster, what, on and percent", name)
+		}
+		if len(values) != 1 || values[0] == "" {
+			return fmt.Errorf("%s: want one value", name)
+		}
+	}
+
+	name := cmp.Or(form.Get("cluster"), p.clusters[0].name)
+	i := slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == name })
+	if i < 0 {
+		return fmt.Errorf("unknown cluster %.64q: use a name that GET /switch lists", name)
+	}
+	c := p.clusters[i]
+
+	on := form.Get("on")
+	isImplied := on == "" && form.Has("percent")
+	if on != "true" && on != "false" && !isImplied {
+		return errors.New("on: want true or false")
+	}
+	isOff := on == "false"
+
+	percent, err := strconv.ParseInt(cmp.Or(form.Get("percent"), "100"), 10, 64)
+	if err != nil || percent < 0 || percent > 100 {
+		return errors.New("percent: want a number from 0 to 100")
+	}
+
+	switch what := cmp.Or(form.Get("what"), "gateway"); {
+	case what == "503" && isOff:
+		c.switches.failing.Store(0)
+	case what == "503":
+		c.switches.failing.Store(percent)
+	case what != "cluster" && what != "gateway":
+		return errors.New("what: want cluster, gateway or 503")
+	case form.Has("percent"):
+		return errors.New("percent: use it only with what=503")
+	case what == "cluster":
+		c.switches.all.Store(isOff)
+	case c.private:
+		return fmt.Errorf("%s has no gateway: use what=cluster or what=503", c.name)
+	default:
+		c.switches.gateway.Store(isOff)
+	}
+	return nil
 }

@@ -14,20 +14,28 @@ import (
 
 func TestMistypedSwitch(t *testing.T) {
 	west := &cluster{name: "west"}
-	p := &page{clusters: []*cluster{west}}
-	switchOff := func(query string) int {
+	p := &page{clusters: []*cluster{west, {name: "edge", private: true}}}
+	request := func(method, query string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		p.setSwitch(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/switch?on=false&"+query, nil))
-		return w.Code
+		p.handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, "http://localhost/switch?"+query, nil))
+		return w
 	}
 
-	for _, query := range []string{"cluster=eats", "what=clutser"} {
-		require.Equal(t, http.StatusBadRequest, switchOff(query))
-		require.False(t, west.switches.gateway.Load())
-	}
-
-	require.Equal(t, http.StatusOK, switchOff(""), "the default is west's gateway")
+	require.Equal(t, http.StatusOK, request(http.MethodPost, "on=false").Code, "the default is west's gateway")
 	require.True(t, west.switches.gateway.Load())
+	before := request(http.MethodGet, "").Body.String()
+
+	for _, query := range []string{
+		"", "on=0", "on=off", "on=False", "on=", "off=true", "on=true&on=false", "what=503", "on=true&cluster=%zz",
+		"on=true&cluster=eats", "on=true&clutser=edge", "on=true&cluster=", "on=true&what=clutser",
+		"on=true&percent=30", "what=503&percent=101", "on=false&cluster=edge&what=gateway",
+	} {
+		require.Equal(t, http.StatusBadRequest, request(http.MethodPost, query).Code, query)
+		require.Equal(t, before, request(http.MethodGet, "").Body.String(), query)
+	}
+
+	require.Equal(t, http.StatusOK, request(http.MethodPost, "what=503&percent=30").Code)
+	require.EqualValues(t, 30, west.switches.failing.Load())
 }
 
 func TestPageServesCLI(t *testing.T) {

@@ -43,6 +43,7 @@ export default ({ html, useEffect, useState, Dot }) => {
               ${failsSome(c) && c.percent !== somePercent && html`<small>${c.percent}\u00a0%</small>`}</td>
           </tr>`)}</tbody>
         </table>
+        ${clusters.flatMap((c) => c.brokenManifests?.map((text) => html`<p role="alert" class="error">In ${c.name}, ${text}</p>`))}
         <dl class="note">${columns.map(([name, text]) => html`<dt>${name}</dt><dd>${text}</dd>`)}</dl>
       </section>`;
   };
