@@ -17,12 +17,19 @@ const hasTrouble = (c) => isDown(c) || Boolean(c.reason || c.ejected);
 // pathOf returns how local clients reach a cluster: for the selected service if it has it, and otherwise by its tunnel.
 // "attached here" means that the local cluster is its relay, and "some plaintext" that some of its exports bypass the tunnel.
 function pathOf(c) {
-  const encrypted = c.route && c.route.way !== "none" ? c.route.encrypted : c.encrypted;
-  if (!encrypted) return { kind: "plaintext", text: c.route ? "plaintext" : "no tunnel" };
+  if (c.route && !c.route.way) return { kind: "unknown", text: "path not known" };
+  if (c.route?.way === "none") return { kind: "unknown", text: "no path" };
+  if (!(c.route ?? c).encrypted) return { kind: "plaintext", text: c.route ? "plaintext" : "no tunnel" };
+
   const via = c.via === c.name || c.viaLocal ? undefined : c.via;
   const text = via ? `encrypted, via ${via}` : c.viaLocal ? "encrypted, attached here" : "encrypted";
-  return { kind: via ? "relayed" : "encrypted", text: c.plaintext && !c.route ? `${text}, some plaintext` : text };
+  const isMixed = Boolean(c.plaintext) && !c.route;
+  return { kind: via ? "relayed" : "encrypted", text: isMixed ? `${text}, some plaintext` : text, isMixed };
 }
+
+// Path labels an edge. The padlock is closed only if all of its traffic is encrypted.
+const Path = ({ kind, isMixed, children }) => html`<span class="path ${kind}">
+  <${Icon} name=${isMixed ? "plaintext" : kind} />${children}</span>`;
 
 // States shows a cluster's badges. A departure says why it gets less than its share: other clusters fail less ("shifted"), an ejection
 // has just ended ("returning"), or it is at its isthmus.dev/max-requests ("full").
@@ -31,6 +38,7 @@ export const States = ({ cluster: c }) => html`
     ${c.state === "unreachable" && html`<${Badge} tone="bad">unreachable<//>`}
     ${["degraded", "unconfirmed"].includes(c.state) && html`<${Badge} tone="warn">${c.state}<//>`}`}
   ${c.drained && html`<${Badge} tone="off">drained<//>`}
+  ${c.route?.lastResort && html`<${Badge} tone="bad">last resort<//>`}
   ${c.ejected && html`<${Badge} tone="warn">ejected<//>`}
   ${c.route?.departure && html`<${Badge} tone="warn">${c.route.departure.split(":")[0]}<//>`}
   ${c.route?.failureRate >= 0.01 && html`<${Badge} tone="warn">fails ${percent(c.route.failureRate)}<//>`}`;
@@ -52,7 +60,8 @@ function Node({ cluster: c, view }) {
   const detail = c.route ? c.route.rule.split("; ")[0] : [role, count(c.services, "service")].filter(Boolean).join(" · ");
   return html`<a class="node ${isDown(c) ? "down" : ""}" style=${colourOf(c.name)} data-cluster=${c.name}
       href=${linkTo({ q: view.q, cluster: c.name })} aria-current=${view.cluster === c.name ? "true" : null}>
-    <span class="title"><${Dot} name=${c.name} /><b>${c.name}</b><${Share} share=${c.route?.share} /></span>
+    <span class="title"><${Dot} name=${c.name} /><b>${c.name}</b>${!c.route?.lastResort && html`<${Share} share=${c.route?.share} />`}
+    </span>
     <span class="detail"><${States} cluster=${c} /><span>${detail}</span></span>
   </a>`;
 }
@@ -68,7 +77,7 @@ function ClusterRow({ cluster: c, view }) {
   const [out, into] = c.simulated ? [] : [c.out, c.in];
   return html`<li class="row" style=${colourOf(c.name)}>
     <div class="label" ...${edge(path.kind, { down: isDown(c), out, into, share: c.route?.share, colour: colourOf(c.name) })}>
-      <span class="path ${path.kind}"><${Icon} name=${path.kind} />${path.text}${rtt && !isDown(c) ? ` · ${milliseconds(rtt)}` : ""}</span>
+      <${Path} ...${path}>${path.text}${rtt && !isDown(c) ? ` · ${milliseconds(rtt)}` : ""}<//>
       <${Flows} out=${out} into=${into} />
       ${c.reason && html`<span class="error">${c.reason}</span>`}
       ${path.kind === "plaintext" && c.route?.share > 0 && !isActive(out) && html`<span class="muted">traffic is not visible here</span>`}
@@ -80,13 +89,18 @@ function ClusterRow({ cluster: c, view }) {
 // RegionRow stands for all clusters of a collapsed region.
 function RegionRow({ name, clusters, expand }) {
   const out = sumRates(clusters.map((c) => c.out)), into = sumRates(clusters.map((c) => c.in));
-  const kinds = Map.groupBy(clusters, (c) => pathOf(c).kind), kind = ["plaintext", "encrypted", "relayed"].find((k) => kinds.has(k));
+  const kinds = Map.groupBy(clusters, (c) => pathOf(c).kind);
+  const kind = ["plaintext", "unknown", "encrypted", "relayed"].find((k) => kinds.has(k));
+  const text = kinds.size > 1 ? [...kinds].map(([k, all]) => `${all.length} ${k}`).join(", ") : kind;
+  const isMixed = clusters.some((c) => pathOf(c).isMixed);
   const rtt = Math.min(...clusters.map((c) => c.rttSeconds ?? Infinity));
-  const share = clusters.some((c) => c.route) ? sum(clusters, (c) => c.route?.share) : undefined;
+  const share = clusters.some((c) => c.route?.share !== undefined)
+    ? sum(clusters, (c) => (c.route?.lastResort ? 0 : c.route?.share)) : undefined;
   const badge = (tone, text, test) => clusters.some(test) && html`<${Badge} tone=${tone}>${clusters.filter(test).length} ${text}<//>`;
   return html`<div class="row">
     <div class="label" ...${edge(kind, { down: clusters.every(isDown), out, into, share })}>
-      <span class="path ${kind}"><${Icon} name=${kind} />${kinds.size > 1 ? [...kinds].map(([k, all]) => `${all.length} ${k}`).join(", ") : kind}${rtt < Infinity ? ` · ${milliseconds(rtt)}` : ""}</span>
+      <${Path} kind=${kind} isMixed=${isMixed}>
+        ${text}${isMixed && ", some plaintext"}${rtt < Infinity ? ` · ${milliseconds(rtt)}` : ""}<//>
       <${Flows} out=${out} into=${into} />
     </div>
     <button class="node stack" aria-expanded="false" data-region=${name} onClick=${expand}>
@@ -95,6 +109,7 @@ function RegionRow({ name, clusters, expand }) {
         <span>${count(clusters.length, "cluster")}</span>
         ${badge("bad", "unreachable", isDown)}${badge("warn", "degraded", (c) => c.state === "degraded")}
         ${badge("warn", "unconfirmed", (c) => c.state === "unconfirmed")}
+        ${badge("bad", "last resort", (c) => c.route?.lastResort)}
         ${badge("off", "drained", (c) => c.drained)}${badge("warn", "ejected", (c) => c.ejected)}
       </span>
     </button>
@@ -151,7 +166,7 @@ const Import = ({ name, service, state, text, problem, noStandby }) => html`<p c
   Service <a href=${linkTo({ service: service ?? name })}>${name}</a> is ${text}.
   ${(problem ?? noStandby) && html` <span class="error"><${Message} text=${problem ?? noStandby} /></span>`}</p>`;
 
-export function TopologyMap({ clusters, local, imports = [], hasTunnel, view }) {
+export function TopologyMap({ clusters, local, imports = [], hasTunnel, hasRoutes, view }) {
   const canvas = useRef(), focus = useRef();
   const [search, setSearch] = useState(""), [toggled, setToggled] = useState({}), [shown, show] = useState(pageSize);
   useLayoutEffect(() => { // expanding replaces a region's button
@@ -162,6 +177,8 @@ export function TopologyMap({ clusters, local, imports = [], hasTunnel, view }) 
   const found = remote.filter((c) => `${c.name} ${c.locality ?? ""}`.includes(search));
   const regions = [...Map.groupBy(found, regionOf)].sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
   const isExpanded = (name, members) => toggled[name] ?? (found.length <= maxExpanded || members.length === 1 || regions.length === 1);
+  const unused = hasRoutes ? "No remote cluster exports or uses this service." : "No data about its routes.";
+  const empty = search ? "No matching cluster." : view.service ? unused : "No remote clusters yet.";
   return html`<section class="card" aria-labelledby="map">
     <div class="head">
       <h2 id="map">${view.service ? "Routing" : "Clusters"}${view.without.length > 0 && view.service ? ` if ${view.without.join(", ")} failed` : ""}</h2>
@@ -177,7 +194,7 @@ export function TopologyMap({ clusters, local, imports = [], hasTunnel, view }) 
         ${byUrgency(regions, ([, members]) => members).slice(0, shown).map(([name, members]) => html`<${Region} key=${name} name=${name} clusters=${members} view=${view}
           expanded=${isExpanded(name, members)} toggle=${() => { focus.current = name; setToggled({ ...toggled, [name]: !isExpanded(name, members) }); }} />`)}
         <${More} left=${regions.length - shown} what="region" onClick=${() => show(shown + pageSize)} />
-        ${found.length === 0 && html`<p class="muted">${search ? "No matching cluster." : view.service ? "No remote cluster exports or uses this service." : "No remote clusters yet."}</p>`}
+        ${found.length === 0 && html`<p class="muted">${empty}</p>`}
       </div>
       <${Edges} canvas=${canvas} />
     </div>

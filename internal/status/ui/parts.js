@@ -13,12 +13,17 @@ export function throughput(bytes) {
   return `${Number((bytes / 1000 ** unit).toPrecision(2))} ${["B", "kB", "MB", "GB"][unit]}/s`;
 }
 
-export function ago(time) {
-  const seconds = Math.max((Date.now() - Date.parse(time)) / 1000, 0);
-  if (seconds < 5) return "just now";
-  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]].find(([size]) => seconds >= size);
-  return `${Math.floor(seconds / size)} ${unit} ago`;
+export function duration(seconds) {
+  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([size]) => seconds >= size) ?? [1, "s"];
+  return `${Math.floor(seconds / size)} ${unit}`;
 }
+
+export function ago(time) {
+  const seconds = (Date.now() - new Date(time)) / 1000;
+  return seconds < 5 ? "just now" : `${duration(seconds)} ago`;
+}
+
+export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 
 // Red is reserved for failures.
 const palette = ["#e052b4", "#0ab0dd", "#14a394", "#6366f1", "#3b82f6", "#65a30d", "#e08a00", "#a1703c", "#a855f7", "#c2ad00"];
@@ -43,6 +48,7 @@ const icons = {
   encrypted: "M4.5 7V5a3.5 3.5 0 0 1 7 0v2M3 7h10v7H3z",
   plaintext: "M4.5 7V4.5a3.5 3.5 0 0 1 6.8-1M3 7h10v7H3z",
   relayed: "M1 12l7-7 7 7M8 5a1.5 1.5 0 1 0 0-3 1.5 1.5 0 0 0 0 3",
+  unknown: "M5.5 5.5a2.5 2.5 0 1 1 2.5 2.5v2M8 13v.01",
   good: "M2.5 8.5l3.5 3.5 7.5-8",
   warn: "M8 2l6.5 12h-13zM8 6.5v3.5M8 12v.01",
   bad: "M3.5 3.5l9 9M12.5 3.5l-9 9",

@@ -101,6 +101,12 @@ func (b *browser) text() string {
 	return do(b, chromedp.Evaluate[string]("document.body.innerText"))
 }
 
+// textOf is what can be read in an element.
+func (b *browser) textOf(selector string) string {
+	b.t.Helper()
+	return do(b, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q).innerText", selector)))
+}
+
 // reads waits until a text is there, and returns how long it took.
 func (b *browser) reads(want string) time.Duration {
 	b.t.Helper()
@@ -117,6 +123,23 @@ func (b *browser) until(expression string) {
 	b.t.Helper()
 	for began := time.Now(); !do(b, chromedp.Evaluate[bool](expression)); time.Sleep(10 * time.Millisecond) {
 		require.Less(b.t, time.Since(began), waitTimeout, "%s is false for:\n%s", expression, b.text())
+	}
+}
+
+// isInSight reports whether an element can be seen without scrolling.
+func (b *browser) isInSight(selector string) bool {
+	b.t.Helper()
+	return do(b, chromedp.Evaluate[bool](fmt.Sprintf(`(() => {
+		const element = document.querySelector(%q), box = element.getBoundingClientRect();
+		return element.contains(document.elementFromPoint(box.left + 2, box.top + box.height / 2));
+	})()`, selector)))
+}
+
+// screenshot saves a picture if ISTHMUS_SCREENSHOTS names a directory.
+func (b *browser) screenshot(name string, take chromedp.Action[[]byte]) {
+	b.t.Helper()
+	if dir := os.Getenv("ISTHMUS_SCREENSHOTS"); dir != "" {
+		require.NoError(b.t, os.WriteFile(filepath.Join(dir, name+".png"), do(b, take), 0o644))
 	}
 }
 
@@ -164,15 +187,13 @@ const layoutFaults = `(() => {
   return faults;
 })()`
 
-// inspect checks the layout and the accessibility in all appearances. It saves screenshots if ISTHMUS_SCREENSHOTS names a directory.
+// inspect checks the layout and the accessibility in all appearances.
 func (b *browser) inspect(name string) {
 	b.t.Helper()
 	for _, a := range appearances {
 		b.appear(a)
 		name := fmt.Sprintf("%s-%d-%s", name, a.width, a.theme)
-		if dir := os.Getenv("ISTHMUS_SCREENSHOTS"); dir != "" {
-			require.NoError(b.t, os.WriteFile(filepath.Join(dir, name+".png"), do(b, chromedp.FullScreenshot(100)), 0o644))
-		}
+		b.screenshot(name, chromedp.FullScreenshot(100))
 		assert.Empty(b.t, do(b, chromedp.Evaluate[[]string](layoutFaults)), name)
 		b.accessible(name)
 	}

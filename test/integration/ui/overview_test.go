@@ -32,7 +32,7 @@ func testOverview(t *testing.T) {
 	b.tile("DNS agents", 1)
 
 	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/"))
-	b.tile("Names that resolve", 6)
+	b.tile("Names that a cluster serves", 6)
 	b.tile("Names that no cluster serves", 0)
 	for _, text := range tunnelTexts {
 		b.reads(text)
@@ -68,7 +68,7 @@ func TestOverviewWithoutTunnel(t *testing.T) {
 	b := openBrowser(t)
 	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/"))
 	b.reads("3 clusters, all reachable")
-	b.tile("Names that resolve", 4)
+	b.tile("Names that a cluster serves", 4)
 	b.tile("Names that no cluster serves", 0)
 	b.row("east", "no tunnel")
 	for _, text := range tunnelTexts {
@@ -77,7 +77,7 @@ func TestOverviewWithoutTunnel(t *testing.T) {
 	b.inspect("no-tunnel")
 
 	setSwitch(t, demoHost, "cluster=east&what=cluster&on=false") // only east exports apollo-configservice
-	b.tile("Names that resolve", 3)
+	b.tile("Names that a cluster serves", 3)
 	b.tile("Names that no cluster serves", 1)
 	b.inspect("no-tunnel-outage")
 	b.requireQuiet(watcherHost)
@@ -107,7 +107,7 @@ http: %[2]s
 	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/"))
 	b.tile("DNS agents", 0)
 	b.reads("No DNS server uses this watcher")
-	require.NotContains(t, b.text(), "Names that resolve")
+	b.reads("They resolve only with an agent")
 	b.until(`document.querySelector(".verdict .badge").matches(".warn")`)
 	b.inspect("no-agent")
 }

@@ -108,8 +108,13 @@ func testSizes(t *testing.T) {
 			b.reads(hostile)
 			b.reads("1 problem")
 			b.reads("no standby")
+			if size > 30 { // its status is fetched only every minute
+				b.reads("partly as of")
+			}
 			if size > 3 {
 				b.reads("None is ready, so lookups fail")
+				b.reads("orders-9")
+				b.until(`document.querySelector(".services .path") === null`) // the clusters that it omits may use plaintext
 			} else {
 				require.NotContains(t, b.text(), "DNS agents")
 			}

@@ -48,7 +48,7 @@ func start(t *testing.T, cmd *exec.Cmd) {
 }
 
 // startDemo runs the demo in a directory, and waits until it is ready.
-func startDemo(t *testing.T, dir string, shift int) {
+func startDemo(t *testing.T, dir string, shift int) *os.Process {
 	t.Helper()
 	cmd := isthmus(t, dir, "demo", "--dir", dir, "--shift", fmt.Sprint(shift))
 	out, err := cmd.StdoutPipe()
@@ -62,10 +62,11 @@ func startDemo(t *testing.T, dir string, shift int) {
 				for lines.Scan() {
 				}
 			}()
-			return
+			return cmd.Process
 		}
 	}
 	require.Fail(t, "the demo ended")
+	return nil
 }
 
 func TestPage(t *testing.T) {
@@ -75,6 +76,7 @@ func TestPage(t *testing.T) {
 	t.Run("Demo", testDemo)
 	t.Run("Watcher", func(t *testing.T) { testWatcher(t, dir) })
 	t.Run("Search", testSearch)
+	t.Run("Links", testLinks)
 	t.Run("Outage", testOutage)
 	t.Run("Sizes", testSizes)
 	t.Run("Switches", testSwitches)
@@ -115,7 +117,8 @@ func testDemo(t *testing.T) {
 	require.Regexp(t, `^(east|central)\n$`, string(out))
 	b.reads("Allowed\nwest/shop/api")
 	b.reads("Tunnel connections")
-	b.reads("Virtual IP 127.")
+	b.reads("virtual IP 127.")
+	b.until(`[...document.querySelectorAll(".shares li")].every((row) => row.innerText.match(/virtual IP/gi).length === 1)`)
 	b.inspect("demo-service")
 
 	b.click("switch", "503 east")
@@ -196,7 +199,8 @@ func testWatcher(t *testing.T, dir string) {
 
 	b.on("combobox", "Clients in", "this.focus()")
 	do(b, chromedp.KeyEvent("eu-west1\r"))
-	b.row("central", "exports it")
+	b.row("central", "^plaintext.*exports it")
+	b.reads("No cluster is named eu-west1")
 	b.click("switch", "what if it fails: central")
 	b.reads("No cluster would be left")
 	address := do(b, chromedp.Evaluate[string]("location.href"))
@@ -228,6 +232,45 @@ func testSearch(t *testing.T) {
 	b.reads(`did you mean "east"?`)
 	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#cluster=east"))
 	b.reads("west/shop/api")
+}
+
+// testLinks opens links as users write and share them.
+func testLinks(t *testing.T) {
+	b := openBrowser(t)
+	open := func(view string) {
+		do(b, chromedp.Evaluate[string](fmt.Sprintf("location.hash = %q", view)))
+	}
+	b.appear(appearance{390, 844, "light"})
+	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service="+service))
+	b.reads("80 % to east")
+	b.reads("Demo: break something")
+	require.True(t, b.isInSight("h1"))
+	b.appear(appearances[0])
+
+	for _, name := range []string{
+		service + ".global", "Payment-Service.PRODUCTION", "production/payment-service", "payment-service", "payment-service.global",
+		"http://" + service + ".svc.cluster.local:8080/pay",
+	} {
+		open("")
+		b.find("heading", "Overview")
+		open("service=" + name)
+		b.reads("80 % to east")
+		require.Equal(t, service+".global", b.textOf("h1"), name)
+	}
+
+	open("service=paymnet-service.production")
+	b.reads(`no cluster exports it, did you mean "payment-service.production"?`)
+	require.NotContains(t, b.text(), "Shares")
+	open("service=" + hostile)
+	b.reads(hostile + "\nBack to the overview\nUnknown service")
+	open("service=pay")
+	b.until(`document.querySelector("main li a")?.innerText === "` + service + `"`)
+
+	open("q=pay")
+	b.reads("shop.apps.example.com") // the search for services leaves the hosts alone
+	b.on("searchbox", "Find a host", "this.focus()")
+	do(b, chromedp.KeyEvent("pay"))
+	b.reads("No host matches the search")
 }
 
 // testOutage switches off both clusters that export ledger.
@@ -308,7 +351,7 @@ func TestScreenshot(t *testing.T) {
 	b.appear(appearance{1366, 830, "light"})
 	do(b, chromedp.Navigate("http://127.0.0.1:8084"))
 	time.Sleep(65 * time.Second) // fills the charts
-	b.tile("Names that resolve", 6)
+	b.tile("Names that a cluster serves", 6)
 	b.reads("west/ads/tracker")
 	require.NoError(t, os.WriteFile(file, do(b, chromedp.FullScreenshot(100)), 0o644))
 }
