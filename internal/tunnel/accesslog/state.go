@@ -8,7 +8,7 @@ type State uint32
 // the client or the server.
 const (
 	Open         State = iota + 1
-	Closed             // the client and the server have closed it, after all bytes had arrived
+	Closed             // the client and the server have both closed it regularly
 	ClientReset        // the client has reset it
 	ServerReset        // the server has reset it
 	Reset              // it was reset, and no more specific cause was noted

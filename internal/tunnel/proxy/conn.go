@@ -18,6 +18,9 @@ import (
 // But that bridge has no local side, and is never started. The methods of Conn do the work of its goroutines, and report
 // the same events to it: each chunk, each direction that ends regularly, and each failure.
 
+// LingerTime is how long a server gets to close its direction after the caller has closed its own: a long round trip, with a margin.
+const LingerTime = 2 * time.Second
+
 // Conn reads and writes the bytes of a TCP stream, in the caller's goroutines. Limits, metrics and outlier ejection apply as to
 // a client's socket. One Read may run at a time. There are no deadlines: Close interrupts Read and Write.
 type Conn struct {
@@ -25,19 +28,21 @@ type Conn struct {
 	bridge    *bridge
 	closeOnce func() // calls closeInBackground
 
-	// Only Read uses these fields.
+	// readMu is held during a Read, and guards the next fields. Close takes it permanently, unless a Read is under way.
+	readMu  sync.Mutex
 	unread  link.Chunk // nil unless a chunk was read in part
 	offset  int        // of the next byte in the payload of unread
 	readErr error      // is returned by all further reads
 
-	writeMu sync.Mutex // is held during a write, and guards sentEnd
-	sentEnd bool       // the direction to the server is closed
+	// writeLock is held during a write, and guards sentEnd. Waiting for a mutex that long would stop the clock of testing/synctest.
+	writeLock chan struct{}
+	sentEnd   bool // the direction to the server is closed
 }
 
 // Conn returns a Conn for the stream, which the caller must close. Call it once, right after Open.
 func (s *Stream) Conn() *Conn {
 	b, onEnd := s.newBridge(nil) // no local side
-	c := &Conn{stream: s, bridge: b}
+	c := &Conn{stream: s, bridge: b, writeLock: make(chan struct{}, 1)}
 	c.closeOnce = sync.OnceFunc(func() { c.closeInBackground(onEnd) })
 	s.t.active.Add(1) // a shutdown waits for the Conn, until closeInBackground has finished
 	return c
@@ -45,6 +50,11 @@ func (s *Stream) Conn() *Conn {
 
 // Read returns io.EOF only if the server has ended its direction regularly, and all its bytes have arrived.
 func (c *Conn) Read(p []byte) (int, error) {
+	if !c.readMu.TryLock() {
+		return 0, net.ErrClosed
+	}
+	defer c.readMu.Unlock()
+
 	if c.unread == nil && c.readErr == nil {
 		c.unread, c.readErr = c.receive()
 	}
@@ -81,8 +91,8 @@ func (c *Conn) receive() (link.Chunk, error) {
 
 // Write waits until the stream has room for all of p.
 func (c *Conn) Write(p []byte) (n int, _ error) {
-	c.writeMu.Lock()
-	defer c.writeMu.Unlock()
+	c.writeLock <- struct{}{}
+	defer func() { <-c.writeLock }()
 	if c.sentEnd {
 		return 0, net.ErrClosed
 	}
@@ -102,8 +112,8 @@ func (c *Conn) Write(p []byte) (n int, _ error) {
 
 // CloseWrite ends the direction to the server.
 func (c *Conn) CloseWrite() error {
-	c.writeMu.Lock()
-	defer c.writeMu.Unlock()
+	c.writeLock <- struct{}{}
+	defer func() { <-c.writeLock }()
 	return c.closeWriteLocked()
 }
 
@@ -128,7 +138,8 @@ func (c *Conn) closeWriteLocked() error {
 //
 //  1. A Write or CloseWrite is under way, or the stream has failed: a reset at once.
 //  2. Read has returned io.EOF: a regular close.
-//  3. Otherwise: all that was written, a half-close, and then a reset, because the server's further bytes have no reader.
+//  3. No Read is under way: a regular close, if the server ends its direction within LingerTime and without further bytes.
+//  4. Otherwise: all that was written, a half-close, and then a reset, because the server's further bytes have no reader.
 //
 // As with a TCP socket, a reset may drop what was written. To deliver everything, call CloseWrite and read to io.EOF first.
 func (c *Conn) Close() error {
@@ -140,17 +151,22 @@ func (c *Conn) Close() error {
 func (c *Conn) closeInBackground(onEnd func(clean bool)) {
 	t := c.stream.t
 
-	// Lock before Close returns, so that no later Write gets ahead of the goroutine.
-	isWriting := !c.writeMu.TryLock()
+	// Lock before Close returns, so that no later Write or Read gets ahead of the goroutine.
+	isReading := !c.readMu.TryLock()
+	isWriting := false
+	select {
+	case c.writeLock <- struct{}{}:
+	default:
+		isWriting = true
+	}
 
 	finish := func() {
 		defer t.active.Add(-1)
-		clean := false
-		if isWriting {
-			c.bridge.abort()
+		clean := c.endSending(isWriting)
+		if clean {
+			c.closeRemote(isReading)
 		} else {
-			clean = c.endAndClose()
-			c.writeMu.Unlock()
+			c.bridge.abort()
 		}
 
 		if !clean {
@@ -164,23 +180,48 @@ func (c *Conn) closeInBackground(onEnd func(clean bool)) {
 	}
 }
 
-// endAndClose ends the direction to the server, and then closes the remote side. clean means that this direction has ended
-// regularly. The caller holds writeMu.
-func (c *Conn) endAndClose() (clean bool) {
+// endSending ends the direction to the server, and reports whether it has ended regularly. Unless isWriting, the caller has taken
+// writeLock, which endSending releases.
+func (c *Conn) endSending(isWriting bool) (clean bool) {
 	b := c.bridge
 	b.remote.LimitSend(time.Now().Add(link.ConnectTimeout)) // a stalled server must not hold this goroutine forever
-	if hasFailed := b.isDone(); hasFailed || c.closeWriteLocked() != nil {
-		b.abort()
-		return false
+	if isWriting {
+		if !b.haveBothEndedRegularly() {
+			return false
+		}
+		c.writeLock <- struct{}{} // the server's end has overtaken the return of CloseWrite
 	}
+	defer func() { <-c.writeLock }()
 
+	hasFailed := b.isDone()
+	return !hasFailed && c.closeWriteLocked() == nil
+}
+
+// closeRemote closes the remote side after endSending. Unless isReading, the caller holds readMu.
+func (c *Conn) closeRemote(isReading bool) {
+	b := c.bridge
+	if !isReading {
+		c.awaitServerEnd()
+	}
 	b.markDone()
 	if b.haveBothEndedRegularly() {
 		_ = b.remote.Close()
 	} else {
 		b.remote.SendReset() // the server's further bytes have no reader
 	}
-	return true
+}
+
+// awaitServerEnd waits for the server's next chunk or end. A reset that overtook the end would count as a failure in the server's tunnel.
+func (c *Conn) awaitServerEnd() {
+	if c.unread != nil || c.readErr != nil {
+		return
+	}
+
+	timeout := time.AfterFunc(LingerTime, c.bridge.remote.SendReset)
+	defer timeout.Stop()
+	if chunk, err := c.receive(); err == nil {
+		chunk.Release()
+	}
 }
 
 // IsReusable reports whether the stream should get further HTTP requests. It should not if it has failed or is closed, if

@@ -316,3 +316,54 @@ func TestResetDuringFailover(t *testing.T) {
 		require.ErrorIs(t, err, syscall.ECONNRESET)
 	})
 }
+
+// TestResultsAtBothEnds: only a connection that one of its ends has reset counts as a reset.
+func TestResultsAtBothEnds(t *testing.T) {
+	tests := map[string]struct {
+		end  func(client, server *net.TCPConn)
+		want string
+	}{
+		"the server says goodbye to a client that has closed": {want: "ok", end: func(client, server *net.TCPConn) {
+			_ = client.Close()
+			_, _ = io.Copy(io.Discard, server)
+			_, _ = server.Write([]byte("close_notify"))
+			_ = server.Close()
+		}},
+		"the client says goodbye to a server that has closed": {want: "ok", end: func(client, server *net.TCPConn) {
+			_ = server.Close()
+			_, _ = io.Copy(io.Discard, client)
+			_, _ = client.Write([]byte("close_notify"))
+			_ = client.Close()
+		}},
+		"the client resets": {want: "reset", end: func(client, _ *net.TCPConn) { _ = sendAndReset(client, nil, false) }},
+		"the server resets": {want: "reset", end: func(_, server *net.TCPConn) { _ = sendAndReset(server, nil, false) }},
+		"the client closes during a download": {want: "reset", end: func(client, server *net.TCPConn) {
+			_ = client.Close()
+			keepWriting(server)
+		}},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			a, accepted := authority(t), make(chan *net.TCPConn, 1)
+			eastCounts, westCounts := prometheus.NewRegistry(), prometheus.NewRegistry()
+			east := start(t, a, "east", server(t, func(c *net.TCPConn) { accepted <- c }), func(c *proxy.Config) { c.Registerer = eastCounts })
+			west := start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = westCounts })
+			west.route(east)
+
+			client, err := dial(t, west.forward(t, orders))
+			require.NoError(t, err)
+			served := receive(t, accepted)
+			defer served.Close()
+			_, err = served.Write([]byte("hello"))
+			require.NoError(t, err)
+			require.Equal(t, "hello", hear(t, client))
+			tt.end(client, served)
+
+			const calls = "isthmus_tunnel_calls_total"
+			for cluster, counts := range map[string]*prometheus.Registry{"east": eastCounts, "west": westCounts} {
+				wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, counted(t, counts, calls, orders.Service)) })
+				require.Equal(t, 1.0, counted(t, counts, calls, tt.want), cluster)
+			}
+		})
+	}
+}

@@ -26,6 +26,7 @@ type socketSide struct {
 	udp       bool
 	countDrop func()      // counts a datagram that was not sent; may be nil for TCP
 	sentEnd   atomic.Bool // the direction to the peer is closed
+	readEnd   atomic.Bool // the peer has closed its direction regularly
 
 	hasReadReset     bool      // Receive has reported a reset. Only Receive uses it
 	nextSilenceCheck time.Time // the peer cannot count as dead before this time. Only isSilent uses it
@@ -54,6 +55,9 @@ func (s *socketSide) Receive(limit int) (link.Chunk, error) {
 	// The kernel reports a reset only once. If it has reported it to a write, the next read sees a regular end.
 	if errors.Is(err, io.EOF) && !s.sentEnd.Load() && s.wasReset() {
 		err = syscall.ECONNRESET
+	}
+	if errors.Is(err, io.EOF) {
+		s.readEnd.Store(true)
 	}
 	s.hasReadReset = errors.Is(err, syscall.ECONNRESET)
 	return c, err
@@ -145,10 +149,18 @@ func (s *socketSide) Send(c link.Chunk) error {
 
 func (s *socketSide) SendEnd() error {
 	s.sentEnd.Store(true)
-	if half, ok := s.conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
+	half, ok := s.conn.(interface{ CloseWrite() error })
+	if !ok {
+		return s.conn.Close()
 	}
-	return s.conn.Close()
+
+	// The kernel of a peer that has closed its socket answers late bytes, such as TLS's close_notify, with a reset. Both ends have
+	// still closed regularly, and a distant peer's reset would arrive too late to be seen.
+	err := half.CloseWrite()
+	if errors.Is(err, syscall.ENOTCONN) && s.readEnd.Load() {
+		return nil
+	}
+	return err
 }
 
 // SendReset closes regularly if the end was sent. Even then it flushes first, because the kernel resets a closed connection

@@ -1,10 +1,14 @@
 package requests_test
 
 import (
+	"bufio"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -33,4 +37,71 @@ func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
 	calls, err := s.api.Calls(t.Context())
 	require.NoError(t, err)
 	require.False(t, slices.ContainsFunc(calls.Calls, func(c report.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)
+}
+
+// awaitEnded waits until all connections to web.shop have ended in a cluster, and returns their counts.
+func (s *shop) awaitEnded(cluster string) (sum report.Traffic) {
+	wait.For(s.t, func(try wait.Try) {
+		calls, err := s.clusters[cluster].API.Calls(s.t.Context())
+		require.NoError(try, err)
+
+		sum = report.Traffic{}
+		for _, row := range calls.Calls {
+			sum.Add(row)
+		}
+		require.Positive(try, sum.Calls)
+		require.Zero(try, sum.Open)
+	})
+	return sum
+}
+
+// TestOnlyAbortedRequestsCountAsResets: the tunnel closes its connections to servers when their client leaves.
+func TestOnlyAbortedRequestsCountAsResets(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/abort" {
+				_, _ = fmt.Fprint(w, "the beginning")
+				_ = http.NewResponseController(w).Flush()
+				for _, err := w.Write(nil); err == nil; time.Sleep(time.Millisecond) {
+					_, err = w.Write(make([]byte, 8<<10))
+				}
+				return
+			}
+			_, _ = fmt.Fprint(w, cluster)
+		})
+		for range 10 {
+			c := s.client(apiPod, s.virtual, http2)
+			require.Equal(t, "east", c.post("/", ""))
+			c.CloseIdleConnections()
+		}
+		require.Zero(t, s.awaitEnded("east").Resets)
+		require.Zero(t, s.awaitEnded("west").Resets)
+
+		if http2 { // which cancels a request without a reset of the connection
+			return
+		}
+		response, err := (&http.Client{Transport: s.client(apiPod, s.virtual, false)}).Get("http://web.shop.global/abort")
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+		require.EqualValues(t, 1, s.awaitEnded("east").Resets)
+	})
+}
+
+// TestServerWithoutKeepAliveCountsNoReset: like Gunicorn's, it announces the end of each connection, and closes it a little later.
+func TestServerWithoutKeepAliveCountsNoReset(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, func(_ string, l net.Listener) {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			go func() {
+				defer conn.Close()
+				if _, err := http.ReadRequest(bufio.NewReader(conn)); err == nil {
+					_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok")
+					_, _ = io.Copy(io.Discard, conn) // the client closes first
+				}
+			}()
+		}
+	})
+
+	require.Equal(t, map[string]int{"ok": 10}, s.client(apiPod, s.virtual, false).count(10, "/"))
+	require.Zero(t, s.awaitEnded("east").Resets)
 }

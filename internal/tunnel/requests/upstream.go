@@ -21,8 +21,6 @@ const (
 	// maxAge is the age at which a connection is replaced, plus up to half of it at random. Replacing connections gives new
 	// Pods their share, and applies changed access rules.
 	maxAge = 20 * time.Second
-	// flushTimeout is how long a server may take to accept the frames that follow its last request.
-	flushTimeout = time.Second
 	// minPingInterval is the interval between pings that gRPC servers permit by default, with a margin.
 	minPingInterval = 330 * time.Second
 )
@@ -151,18 +149,19 @@ func (u *upstream) pingIfQuiet(now time.Time) {
 	}
 }
 
-// closeWhenSent closes a connection without requests. It does not block. The last HTTP/2 frames are sent first, because
-// closing in the middle of a write would count as a reset.
+// closeWhenSent closes a connection without requests. It does not block. It only ends the direction to the server, and net/http
+// closes the connection when it reads the server's end. Closing it at once would count as a reset in the server's tunnel.
 func (u *upstream) closeWhenSent() {
-	if !u.isHTTP2() {
-		u.closeNow()
-		return
-	}
-
 	go func() {
-		timeout := time.AfterFunc(flushTimeout, u.closeNow)
+		timeout := time.AfterFunc(proxy.LingerTime, u.closeNow)
 		defer timeout.Stop()
-		_ = u.out.flush() // no request depends on these frames
-		u.closeNow()
+
+		if u.isHTTP2() {
+			_ = u.out.flush() // no request depends on these frames
+		}
+		if err := u.CloseWrite(); err != nil {
+			u.closeNow()
+		}
+		<-u.closed
 	}()
 }

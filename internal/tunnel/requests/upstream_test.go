@@ -67,7 +67,7 @@ func TestUpstreamThatIsResetAtOnceGetsNoRequest(t *testing.T) {
 }
 
 func TestRetiredUpstreamSendsLastFrames(t *testing.T) {
-	for readsAfter, want := range map[time.Duration][]byte{flushTimeout / 2: pingFrame, 2 * flushTimeout: {}} {
+	for readsAfter, want := range map[time.Duration][]byte{proxy.LingerTime / 2: pingFrame, 2 * proxy.LingerTime: {}} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, server := net.Pipe()
 			go func() { _, _ = server.Read(make([]byte, batchSize)) }() // the preface
