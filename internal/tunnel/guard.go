@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -77,8 +78,13 @@ func (g guard) isVirtualIP(a netip.Addr) bool {
 }
 
 // CheckClient implements proxy.Guard. It refuses this Pod and its replicas as clients, because such a connection comes from a
-// remote client, which would then pass as a local one.
+// remote client, which would then pass as a local one. In a Pod it also refuses port-forwards, with which a user who may only read
+// reports would use services as a client in this cluster.
 func (g guard) CheckClient(a netip.Addr) error {
+	if isInPod := len(g.podAddrs) > 0; isInPod && httpserver.IsPortForwardSource(a) {
+		return errors.New("the client is on the loopback address of the tunnel's Pod, as a port-forward is: connect from a Pod instead")
+	}
+
 	isTunnelPod := func(own netip.Addr) bool { return a == own || g.pods.SameAccount(a, own) } // replicas share a ServiceAccount
 	if slices.ContainsFunc(g.podAddrs, isTunnelPod) {
 		return errors.New("the client is a Pod of the tunnel: a published address routes back into this cluster")

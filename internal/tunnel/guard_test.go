@@ -74,3 +74,18 @@ func TestPublishedNamesAreCheckedAfterResolution(t *testing.T) {
 		require.NoError(t, conn.Close())
 	}
 }
+
+func TestCheckClientRefusesPortForwards(t *testing.T) {
+	onMachine, inPod := newGuard(&discovery.Cluster{Name: "west"}), newGuard(&discovery.Cluster{Name: "west"})
+	inPod.podAddrs = []netip.Addr{netip.MustParseAddr("10.244.0.5")}
+
+	for client, isRefusedInPod := range map[string]bool{
+		"127.0.0.1": true, "::1": true, "::ffff:127.0.0.1": true,
+		"127.0.0.6": false, "::6": false, // Istio's sidecar
+		"10.244.0.9": false,
+	} {
+		addr := netip.MustParseAddr(client)
+		require.Equal(t, isRefusedInPod, inPod.CheckClient(addr) != nil, client)
+		require.NoError(t, onMachine.CheckClient(addr), client)
+	}
+}

@@ -352,10 +352,11 @@ func TestOwnPodsAreRefused(t *testing.T) {
 	}
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
-	for from, want := range map[string]string{"127.0.9.1": "", "127.0.9.2": "", "127.0.9.3": "hello east"} {
+	for from, want := range map[string]string{"127.0.9.1": "", "127.0.9.2": "", "127.0.9.3": "hello east", "127.0.0.1": ""} {
 		require.Equal(t, want, realNetworkFrom(&net.TCPAddr{IP: net.ParseIP(from)}).dialAndRead(t, orders), from)
 	}
 	require.Contains(t, west.log.String(), "the client is a Pod of the tunnel")
+	require.Contains(t, west.log.String(), "as a port-forward is")
 }
 
 // TestPublishedVirtualIPIsNotDialled: a remote cluster publishes the local virtual IP of a restricted service as a gateway and as its tunnel.
