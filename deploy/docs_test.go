@@ -90,6 +90,9 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 	var alerts []string
 	for _, group := range rules.Spec.Groups {
 		for _, rule := range group.Rules {
+			if rule.Alert == "" { // a recording rule
+				continue
+			}
 			alerts = append(alerts, rule.Alert)
 			assert.Equal(t, url+strings.ToLower(rule.Alert), rule.Annotations["runbook_url"])
 			assert.NotEmpty(t, rule.Annotations["runbook"], "%s: users' templates may read it", rule.Alert)
@@ -281,9 +284,11 @@ func TestRulesKeepClusterLabel(t *testing.T) {
 	}
 	readYAML(t, filepath.Join("overlays", "monitoring", "rules.yaml"), &rules)
 	alerts := map[string]string{}
-	for _, rule := range rules.Spec.Groups[0].Rules {
-		alerts[rule.Alert] = rule.Expr
-		require.NotRegexp(t, `\b(sum|min|max|avg|count|group)\s*(by\b|\()`, rule.Expr, rule.Alert)
+	for _, group := range rules.Spec.Groups {
+		for _, rule := range group.Rules {
+			alerts[rule.Alert] = rule.Expr
+			require.NotRegexp(t, `\b(sum|min|max|avg|count|group)\s*(by\b|\()`, rule.Expr, rule.Alert)
+		}
 	}
 	for _, name := range []string{"IsthmusNotOnePublisher", "IsthmusAgentDown", "IsthmusServiceUnreachable"} {
 		require.Contains(t, alerts, name)
