@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -12,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -20,12 +23,15 @@ import (
 )
 
 func newCalls() *cobra.Command {
+	var namespace string
 	cmd := &cobra.Command{
-		Use:   "calls",
+		Use:   "calls [NAME]",
 		Short: "Show the connections through the tunnel",
 		Long: `Show the TCP connections through the cluster's tunnel since its processes started, by
-service, client cluster and serving cluster. Services with "balance: request" also have
-a table of their requests. FAILED counts those that reached no backend: run "isthmus explain SERVICE"
+service, client cluster and serving cluster. NAME selects one service, as in "isthmus explain".
+Services with "balance: request" also have a table of their requests.
+
+FAILED counts the connections that reached no backend: run "isthmus explain SERVICE"
 for the reason. Rows without a service were refused by this cluster; see the tunnel's log.
 RESET counts connections that were aborted later, EJECTIONS how often a failing cluster
 was moved to the end of the order, and DROPPED lost UDP datagrams. DENIED counts the
@@ -34,14 +40,73 @@ connections that a client rule has refused, which are not among FAILED.
 The last table shows the clients by namespace and service account, with their verdicts:
 "in" for local services, and "out" for local clients. Below it is the annotation that would
 allow the identified clients that each local service has admitted.`,
-		Example: `  isthmus calls --context west`,
-		Args:    noArgs,
+		Example: `  isthmus calls --context west
+  isthmus calls ledger.production --context east`,
+		Args: func(cmd *cobra.Command, args []string) error { return usage(cobra.MaximumNArgs(1)(cmd, args)) },
 	}
-	return printQuery(cmd, (*api.Client).Calls, func(out io.Writer, calls api.Calls) {
-		connectionTable(out, calls)
-		requestTable(out, calls)
-		clientTable(out, calls)
-	})
+	w, format := watcherFlags(cmd), outputFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		name := ""
+		if len(args) > 0 {
+			var err error
+			if name, err = withNamespace(args[0], namespace); err != nil {
+				return usage(fmt.Errorf("calls: %w", err))
+			}
+		} else if namespace != "" {
+			return usage(errors.New("calls: --namespace needs a NAME"))
+		}
+
+		return w.withClient(cmd.Context(), func(client *api.Client) error {
+			calls, err := fetchCalls(cmd.Context(), client, name)
+			if err != nil {
+				return err
+			}
+			return printResult(cmd.OutOrStdout(), *format, calls, func(out io.Writer) { printCalls(out, calls) })
+		})
+	}
+	cmd.ValidArgsFunction = w.complete(serviceNames)
+	cmd.Flags().StringVarP(&namespace, "namespace", "n", "", "the namespace, if NAME has none")
+	return cmd
+}
+
+// fetchCalls returns the connections to the service with a name, or to all if that is "".
+func fetchCalls(ctx context.Context, client *api.Client, name string) (api.Calls, error) {
+	if name == "" {
+		return client.Calls(ctx)
+	}
+	e, nameErr := client.Explain(ctx, answer.Question{Name: name})
+	if nameErr == nil {
+		return client.CallsTo(ctx, e.Service)
+	}
+
+	// A deleted Service is unknown, but its former clients are still counted. An empty table would hide a misspelled name.
+	labels := strings.SplitN(strings.ToLower(name), ".", 3)
+	if len(labels) < 2 {
+		return api.Calls{}, nameErr
+	}
+	calls, err := client.CallsTo(ctx, labels[0]+"."+labels[1])
+	if err == nil && len(calls.Calls)+len(calls.Clients) == 0 {
+		return calls, nameErr
+	}
+	return calls, err
+}
+
+func printCalls(w io.Writer, calls api.Calls) {
+	if calls.NoTunnel {
+		_, _ = fmt.Fprintln(w, "This cluster has no tunnel, or no ready Pod of it, so nothing is counted. Its services may still have clients.")
+		return
+	}
+
+	since := "the tunnel last started"
+	if !calls.Since.IsZero() {
+		age := max(time.Since(calls.Since), 0).Round(time.Second)
+		since = fmt.Sprintf("%s (%s ago), when %s", calls.Since.Local().Format(timeFormat), age, since)
+	}
+	_, _ = fmt.Fprintf(w, "Counting since %s.\nEarlier clients may be missing, and those that bypass the tunnel are.\n\n", since)
+
+	connectionTable(w, calls)
+	requestTable(w, calls)
+	clientTable(w, calls)
 }
 
 // tunnelFailures prints what went wrong in the tunnel for a service, or for all if that is "". It prints nothing if nothing did.
@@ -134,8 +199,16 @@ func clientTable(w io.Writer, calls api.Calls) {
 		_, _ = fmt.Fprintln(w, "\nTo allow only the clients that were identified and admitted so far:")
 	}
 	for _, service := range slices.Sorted(maps.Keys(calls.Suggested)) {
+		rules := calls.Suggested[service]
+		if len(rules) > discovery.MaxClients {
+			_, _ = fmt.Fprintf(w, "  # %s has %d clients, and the annotation takes %d: allow whole namespaces or clusters\n",
+				service, len(rules), discovery.MaxClients)
+			continue
+		}
+
 		namespace, name := discovery.Key(service).Split()
-		_, _ = fmt.Fprintf(w, "  kubectl -n %s annotate --overwrite service %s isthmus.dev/clients=%s\n", namespace, name, strings.Join(calls.Suggested[service], ","))
+		_, _ = fmt.Fprintf(w, "  kubectl -n %s annotate --overwrite service %s isthmus.dev/clients=%s\n",
+			namespace, name, strings.Join(rules, ","))
 		if n := unidentified[service]; n > 0 {
 			_, _ = fmt.Fprintf(w, "    # %d connections had no identity, and their clients may be refused: try it with security.auditClients first\n", n)
 		}

@@ -1,7 +1,13 @@
 package main
 
 import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,4 +76,48 @@ func TestStatusAnnouncesClosingConnections(t *testing.T) {
 	closing := []report.Traffic{{Open: 20, Closing: 10, ClosesAt: at.Add(-time.Minute)}, {Open: 4, Closing: 4, ClosesAt: at}}
 	tunnelFailures(&out, api.Calls{Calls: closing}, "")
 	require.Contains(t, out.String(), "have 14 open connections, which are reset at "+at.Format("15:04:05"))
+}
+
+func TestCallsCommand(t *testing.T) {
+	since := time.Now().Add(-time.Hour)
+	var hasTunnel atomic.Bool
+	watcher := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch name := r.FormValue("name"); {
+		case r.URL.Path == "/api/v1/calls":
+			rows := slices.DeleteFunc([]report.Traffic{{Service: "web.shop"}, {Service: "deleted.shop"}}, func(row report.Traffic) bool {
+				return r.FormValue("service") != "" && r.FormValue("service") != row.Service
+			})
+			_ = json.NewEncoder(w).Encode(api.Calls{NoTunnel: !hasTunnel.Load(), Since: since, Calls: rows})
+		case name == "web.shop" || name == "alias.shop.global":
+			_ = json.NewEncoder(w).Encode(answer.Explanation{Service: "web.shop"})
+		default:
+			http.Error(w, "no cluster exports it", http.StatusNotFound)
+		}
+	}))
+	defer watcher.Close()
+	calls := func(args string) (code int, stdout, stderr string) {
+		return run(t, t.TempDir(), strings.Fields("calls --addr "+watcher.URL+" "+args)...)
+	}
+
+	code, out, _ := calls("")
+	require.Zero(t, code)
+	require.Contains(t, out, "This cluster has no tunnel")
+	require.NotContains(t, out, "SERVICE")
+
+	hasTunnel.Store(true)
+	for args, want := range map[string][]string{
+		"":                    {"web.shop", "deleted.shop"},
+		"web -n shop":         {"web.shop"},
+		"alias.shop.global":   {"web.shop"},
+		"Deleted.shop.global": {"deleted.shop"},
+	} {
+		code, out, stderr := calls(args)
+		require.Zero(t, code, stderr)
+		require.Contains(t, out, "Counting since "+since.Format(timeFormat)+" (1h0m")
+		require.Equal(t, want, regexp.MustCompile(`\w+\.shop`).FindAllString(out, -1), args)
+	}
+
+	code, _, stderr := calls("wbe.shop")
+	require.Equal(t, 1, code)
+	require.Contains(t, stderr, "no cluster exports it")
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -42,7 +43,7 @@ func TestCalls(t *testing.T) {
 	c := serve(t, state)
 	got, err := c.Calls(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, api.Calls{Calls: []report.Traffic{}}, got, "no tunnel")
+	require.Equal(t, api.Calls{NoTunnel: true, Calls: []report.Traffic{}}, got)
 
 	state.tunnels = []netip.AddrPort{
 		pod(`[{"service":"orders.shop","from":"west","to":"east","open":1,"calls":10,"failed":4,"bytes":100,"connectSeconds":0.1}]`),
@@ -59,12 +60,35 @@ func TestCalls(t *testing.T) {
 		{Service: "orders.shop", From: "west", To: "east", Open: 3, Calls: 30, Failed: 6, Bytes: 150},
 		{Service: "db.shop", From: "east", To: "west", Calls: 7, Bytes: 1},
 	}, got.Calls)
+	require.False(t, got.NoTunnel)
+	require.Zero(t, got.Since, "the Pods do not say")
 	require.Len(t, got.Unasked, 1)
 	require.Contains(t, got.Unasked[state.tunnels[2].String()], "invalid character")
 
 	w := httptest.NewRecorder()
 	newServer(state).http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=1", nil))
 	require.Contains(t, w.Body.String(), `"more":1`)
+
+	w = httptest.NewRecorder()
+	newServer(state).http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=1&service=db.shop", nil))
+	require.Contains(t, w.Body.String(), `"service":"db.shop"`)
+	require.NotContains(t, w.Body.String(), `"more"`)
+}
+
+func TestCallsCountSinceTheNewestPod(t *testing.T) {
+	state := newFakeState()
+	for _, uptime := range []string{"7200", "60", "3600"} {
+		pod := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set(report.UptimeHeader, uptime)
+			_, _ = io.WriteString(w, "[]")
+		}))
+		defer pod.Close()
+		state.tunnels = append(state.tunnels, netip.MustParseAddrPort(pod.Listener.Addr().String()))
+	}
+
+	got, err := serve(t, state).Calls(t.Context())
+	require.NoError(t, err)
+	require.WithinDuration(t, time.Now().Add(-time.Minute), got.Since, 10*time.Second)
 }
 
 // TestRefusedWatcherIsReported: one Pod refuses the watcher. Another has just ended, which is no problem.

@@ -42,6 +42,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(partialHeader, "true")
 	}
 	w.Header().Set(report.AgeHeader, strconv.Itoa(int(s.freshness.age().Seconds())))
+	w.Header().Set(report.UptimeHeader, strconv.Itoa(int(time.Since(s.freshness.started).Seconds())))
 	_, _ = fmt.Fprintln(w, "ok")
 }
 

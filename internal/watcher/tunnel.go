@@ -53,6 +53,7 @@ func (w *Watcher) initTunnel() error {
 	})
 	w.virtual.tunnel = w.tunnel
 	w.tunnelReports.Own = w.tunnel
+	w.tunnelReports.OwnStart = time.Now()
 	return err
 }
 

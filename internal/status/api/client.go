@@ -199,6 +199,13 @@ func (c *Client) do(ctx context.Context, method, path string, query url.Values, 
 }
 
 // Calls returns the tunnel's connection statistics.
-func (c *Client) Calls(ctx context.Context) (calls Calls, err error) {
-	return calls, c.get(ctx, "/api/v1/calls", url.Values{"limit": {strconv.Itoa(MaxLimit)}}, &calls)
+func (c *Client) Calls(ctx context.Context) (Calls, error) { return c.CallsTo(ctx, "") }
+
+// CallsTo is Calls for one service, NAME.NAMESPACE, or for all if that is "".
+func (c *Client) CallsTo(ctx context.Context, service string) (calls Calls, err error) {
+	query := url.Values{"limit": {strconv.Itoa(MaxLimit)}}
+	if service != "" {
+		query.Set("service", service)
+	}
+	return calls, c.get(ctx, "/api/v1/calls", query, &calls)
 }

@@ -314,6 +314,11 @@ type Gateway struct {
 
 // Calls is the response of /api/v1/calls: the connections through the cluster's tunnel.
 type Calls struct {
+	// NoTunnel reports that the cluster has no tunnel, or no ready Pod of it. Nothing is counted then.
+	NoTunnel bool `json:"noTunnel,omitempty"`
+	// Since is the start of the tunnel's newest process, if it is known. Earlier connections may be missing.
+	Since time.Time `json:"since,omitzero"`
+
 	Calls []report.Traffic `json:"calls"` // most connections first
 	More  int              `json:"more,omitempty"`
 	// Unasked are the tunnel Pods that did not respond or refused the watcher, with the error. Their connections are not counted.

@@ -83,9 +83,10 @@ type Collector struct {
 	Client  report.Client
 	// Pods returns the HTTP addresses of the ready tunnel Pods.
 	Pods func() []netip.AddrPort
-	// Own may be nil. Otherwise its counters are in Metrics.
-	Own     Process
-	Metrics prometheus.Gatherer
+	// Own may be nil. Otherwise its counters are in Metrics, and have begun at OwnStart.
+	Own      Process
+	OwnStart time.Time
+	Metrics  prometheus.Gatherer
 
 	counters  atomic.Pointer[Snapshot]
 	incidents atomic.Pointer[incidents]
@@ -133,6 +134,27 @@ func (c *Collector) isWatched() bool {
 func (c *Collector) Traffic(ctx context.Context) (sum []report.Traffic, unasked map[string]string) {
 	byProcess, failed := c.trafficByProcess(ctx, c.Pods())
 	return report.Sum(concat(byProcess)), errorTexts(failed)
+}
+
+// HasTunnel reports whether a tunnel runs in this process, or has a ready Pod.
+func (c *Collector) HasTunnel() bool { return c.Own != nil || len(c.Pods()) > 0 }
+
+// CountingSince fetches the start of the tunnel's newest process. Earlier connections may be missing, because counts end with their
+// process. It returns zero if a Pod does not report its start.
+func (c *Collector) CountingSince(ctx context.Context) time.Time {
+	pods := c.Pods()
+	uptimes := report.Uptimes(ctx, pods)
+	if len(uptimes) < len(pods) {
+		return time.Time{}
+	}
+
+	since := c.OwnStart
+	for _, uptime := range uptimes {
+		if start := time.Now().Add(-uptime); start.After(since) {
+			since = start
+		}
+	}
+	return since.Truncate(time.Second)
 }
 
 func (c *Collector) trafficByProcess(ctx context.Context, pods []netip.AddrPort) (map[string][]report.Traffic, map[string]error) {
