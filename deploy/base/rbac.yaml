@@ -138,3 +138,24 @@ subjects:
   - kind: ServiceAccount
     name: isthmus-watcher
     namespace: isthmus
+---
+# For `isthmus status`, `explain` and `calls`. It is bound to no one: see "Read access for teams" in docs/security.md.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: isthmus-viewer
+  namespace: isthmus
+  labels:
+    app.kubernetes.io/name: isthmus-viewer
+    app.kubernetes.io/part-of: isthmus
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list]
+  - apiGroups: [""]
+    resources: [pods/portforward]
+    verbs: [create, get] # WebSockets need get
+  - apiGroups: [coordination.k8s.io] # names the leading watcher, whose status is the most complete
+    resources: [leases]
+    resourceNames: [isthmus-watcher]
+    verbs: [get]

@@ -28,6 +28,7 @@ func TestSecurity(t *testing.T) {
 		wire.requireEncrypted(t, 7947)
 	})
 	t.Run("Reports", func(t *testing.T) { testReports(t, o) })
+	t.Run("Viewer", func(t *testing.T) { testViewer(t, o) })
 	t.Run("Tenant", func(t *testing.T) { testTenant(t, o) })
 	t.Run("Revoke", func(t *testing.T) { testRevoke(t, o) })
 }

@@ -219,7 +219,7 @@ func (c *Cluster) ForwardPodIn(ctx context.Context, namespace, pod string, port 
 	select {
 	case <-ready:
 	case err := <-ended:
-		return fmt.Errorf("port-forward to %s in %s: %w", pod, c.Name, err)
+		return fmt.Errorf("port-forward to %s in %s: %w", pod, c.Name, restoreForbidden(err))
 	case <-ctx.Done():
 		return fmt.Errorf("port-forward to %s in %s: %w", pod, c.Name, ctx.Err())
 	case <-time.After(RequestTimeout):
@@ -230,6 +230,15 @@ func (c *Cluster) ForwardPodIn(ctx context.Context, namespace, pod string, port 
 		return err
 	}
 	return f(fmt.Sprintf("127.0.0.1:%d", ports[0].Local))
+}
+
+// restoreForbidden makes apierrors.IsForbidden recognize a refused upgrade, of which client-go keeps only the message.
+func restoreForbidden(err error) error {
+	if err == nil || !strings.Contains(err.Error(), " is forbidden: ") {
+		return err
+	}
+	status := metav1.Status{Code: http.StatusForbidden, Reason: metav1.StatusReasonForbidden, Message: err.Error()}
+	return &apierrors.StatusError{ErrStatus: status}
 }
 
 // shouldFallBackToSPDY reports whether the WebSocket upgrade failed, as kubectl does.
@@ -251,6 +260,9 @@ func ToGossip(ctx context.Context, kubeconfig, context string, f func(address st
 	return forwardTo(ctx, kubeconfig, context, GossipPort, f)
 }
 
+// viewerRole has the permissions that forwardTo needs.
+const viewerRole = "isthmus-viewer"
+
 func forwardTo(ctx context.Context, kubeconfig, context string, port int, f func(address string) error) error {
 	c, err := Open(kubeconfig, context)
 	if err != nil {
@@ -263,6 +275,9 @@ func forwardTo(ctx context.Context, kubeconfig, context string, port int, f func
 	})
 	if errors.As(err, new(*url.Error)) && ctx.Err() == nil || apierrors.IsServiceUnavailable(err) {
 		return fmt.Errorf("%w. Remote clusters still know its state: run `isthmus status` with the --context of one", AddRemedy(err))
+	}
+	if apierrors.IsForbidden(err) && !IsAdmissionRefusal(err) {
+		return fmt.Errorf("%w: ask an administrator to bind the Role %s in the namespace of Isthmus to this account", err, viewerRole)
 	}
 	return cmp.Or(AddRemedy(err), failed)
 }
