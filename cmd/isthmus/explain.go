@@ -390,7 +390,7 @@ func explainProblems(w io.Writer, candidates []answer.Explained) {
 		if i == 0 {
 			_, _ = fmt.Fprintln(w)
 		}
-		_, _ = fmt.Fprintf(w, "%s: %s\n", strings.Join(clusters[problem], ", "), problem)
+		_, _ = fmt.Fprintf(w, "%s: %s\n", finding.JoinMany(clusters[problem]), problem)
 	}
 }
 

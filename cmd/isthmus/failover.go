@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
@@ -327,7 +328,7 @@ func (r *failoverReport) print(w io.Writer, isOneService bool) {
 		_, _ = fmt.Fprintln(w)
 		printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
 		for _, n := range names {
-			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), r.outcomeOf(n))
+			printRow(w, n.Name, joinCell(n.ServedBy), joinCell(idleStandbys(n)), r.outcomeOf(n))
 		}
 	}
 	printFindings(w, names)
@@ -369,7 +370,7 @@ func (r *failoverReport) summary() string {
 
 	without := ""
 	if len(r.Without) > 0 {
-		without = ", without " + strings.Join(r.Without, " and ")
+		without = ", without " + joinNames(r.Without, "and")
 	}
 	return fmt.Sprintf("for clients in %s%s: %d ok, %d with warnings, %d not tested, %d would fail, %d down now",
 		r.Cluster, without, counts[survival.OK], counts[survival.Warning], counts[survival.NotTested], counts[survival.Fails], down)
@@ -406,7 +407,7 @@ func printFindings(w io.Writer, names []survival.Name) {
 			names = names[1:]
 		}
 		if len(findings) > 0 {
-			_, _ = fmt.Fprintf(w, "\n%s:\n", strings.Join(group, ", "))
+			_, _ = fmt.Fprintf(w, "\n%s:\n", finding.JoinMany(group))
 		}
 		for _, f := range findings {
 			_, _ = fmt.Fprintf(w, "  %s: %s\n", resultText(f.Result), f.Text)

@@ -70,8 +70,7 @@ func hostTable(w io.Writer, hosts []api.Host) {
 	printRow(w, "HOST", "NAMESPACE", "STATE", "SERVED BY", "STANDBY", "OUT")
 	for i := range hosts {
 		h := &hosts[i]
-		printRow(w, h.Name, h.Namespace, h.State, strings.Join(h.ServedBy, ","),
-			strings.Join(clustersIn(h, "standby"), ","), strings.Join(clustersIn(h, "out"), ","))
+		printRow(w, h.Name, h.Namespace, h.State, joinCell(h.ServedBy), joinCell(clustersIn(h, "standby")), joinCell(clustersIn(h, "out")))
 	}
 }
 
@@ -87,7 +86,7 @@ func clustersIn(h *api.Host, state string) (names []string) {
 func explainHost(w io.Writer, h *api.Host, watcher *watcherTarget) {
 	_, _ = fmt.Fprintln(w, hostHeadline(h))
 	_, _ = fmt.Fprintf(w, "namespace %s, zone %s, TTL %d s, name servers %s\n\n",
-		h.Namespace, h.Zone, h.TTL, strings.Join(h.NameServers, ", "))
+		h.Namespace, h.Zone, h.TTL, finding.JoinMany(h.NameServers))
 	hostClusterTable(w, h)
 	sightTable(w, h.Clusters)
 	if len(h.Clusters) > 0 && len(h.Clusters[0].Shares) > 0 {
@@ -171,7 +170,7 @@ func joinAddresses(all []netip.Addr) string {
 	for _, a := range all {
 		texts = append(texts, a.String())
 	}
-	return strings.Join(texts, ",")
+	return joinCell(texts)
 }
 
 // parseNameServers reads the values of --name-server.
@@ -258,7 +257,7 @@ func (r *hostReport) print(w io.Writer) {
 		servedBy = nil
 	}
 	printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
-	printRow(w, h.Name, strings.Join(servedBy, ","), strings.Join(standby, ","), r.outcome())
+	printRow(w, h.Name, joinCell(servedBy), joinCell(standby), r.outcome())
 	printFindings(w, []survival.Name{{Name: h.Name, Findings: r.Findings}})
 
 	_, _ = fmt.Fprintln(w)

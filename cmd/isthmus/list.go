@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -93,7 +94,7 @@ func serviceTable(w io.Writer, clusters []api.Cluster, services []api.Service) {
 			}
 			name := fmt.Sprintf("%s/%s in %s", s.Namespace, s.Name, e.Cluster)
 			if len(e.Clients) > 0 {
-				clients := strings.Join(e.Clients, ", ")
+				clients := finding.JoinMany(e.Clients)
 				if e.Audit {
 					clients += " (audit mode)"
 				}
@@ -131,7 +132,7 @@ func serviceTable(w io.Writer, clusters []api.Cluster, services []api.Service) {
 		for _, c := range clusters {
 			versions = append(versions, c.Name+" "+versionOf(c))
 		}
-		_, _ = fmt.Fprintf(w, "\nversions: %s\n", strings.Join(versions, ", "))
+		_, _ = fmt.Fprintf(w, "\nversions: %s\n", finding.JoinMany(versions))
 	}
 	if len(limited)+len(encrypted)+len(plaintext) > 0 {
 		_, _ = fmt.Fprintln(w)

@@ -43,6 +43,14 @@ func joinNames(names []string, conjunction string) string {
 	return strings.Join(names[:last], ", ") + " " + conjunction + " " + names[last]
 }
 
+// joinCell lists names in a table's cell, without spaces, as "a,b,c". It shortens a long list, which the JSON has in full.
+func joinCell(names []string) string {
+	if more := len(names) - maxExplained; more > 0 {
+		return fmt.Sprintf("%s,+%d", strings.Join(names[:maxExplained], ","), more)
+	}
+	return strings.Join(names, ",")
+}
+
 // printRow writes a line of cells. It writes "-" for an empty one, so that scripts can split lines.
 func printRow(w io.Writer, cells ...string) {
 	for i, cell := range cells {

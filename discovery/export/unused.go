@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // This file reports the fields that say where traffic goes, but that Isthmus does not apply. They are notes, because clients still
@@ -73,7 +73,7 @@ func (e *entryBuilder) noteUnusedProbeFields(groups []*WorkloadGroup) {
 	for _, g := range groups {
 		if names := g.Spec.Probe.unusedFields(); len(names) > 0 {
 			e.note("probe of WorkloadGroup %s: health checks ignore %s: to choose the check, set %s",
-				g.Name, strings.Join(names, ", "), AnnotationCheck)
+				g.Name, finding.JoinMany(names), AnnotationCheck)
 			return
 		}
 	}

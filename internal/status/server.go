@@ -14,7 +14,6 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -183,7 +183,7 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 		_, _ = fmt.Fprintln(w, "nothing is published:", s.Problem)
 	}
 	if len(s.Waiting) > 0 {
-		_, _ = fmt.Fprintln(w, "waiting for a heartbeat from", strings.Join(s.Waiting, ", "))
+		_, _ = fmt.Fprintln(w, "waiting for a heartbeat from", finding.JoinMany(s.Waiting))
 	}
 }
 

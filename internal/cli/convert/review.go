@@ -178,5 +178,5 @@ func undeclaredPorts(svc *corev1.Service) string {
 			numbers = append(numbers, strconv.Itoa(int(p.Port)))
 		}
 	}
-	return strings.Join(numbers, ", ")
+	return finding.JoinMany(numbers)
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // Options are the command's flags.
@@ -109,7 +110,7 @@ func Connect(ctx context.Context, o Options) error {
 
 // conclusion ends the output of Connect.
 func (f *fleet) conclusion() string {
-	took, names := time.Since(f.start).Seconds(), strings.Join(f.names(), ", ")
+	took, names := time.Since(f.start).Seconds(), finding.JoinMany(f.names())
 	if skipped := f.skippedDirections(); len(skipped) > 0 {
 		return fmt.Sprintf(partlyConnected, took, names, len(skipped), f.directions(), strings.Join(skipped, "\n    "))
 	}
@@ -140,7 +141,7 @@ func (f *fleet) warnOfPlaintext() {
 		}
 	}
 	if len(names) > 0 {
-		fmt.Fprintf(f.Out, plaintextWarning, strings.Join(names, ", "))
+		fmt.Fprintf(f.Out, plaintextWarning, finding.JoinMany(names))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/verify"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 )
 
@@ -52,7 +53,7 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		if len(missing) == 0 {
 			return "", nil
 		}
-		text := "waiting for a heartbeat from " + strings.Join(missing, ", ") + reason
+		text := "waiting for a heartbeat from " + finding.JoinMany(missing) + reason
 		for _, p := range s.Problems {
 			return text, kubeclient.Transient("%s: %s", p.Text, p.Remedy)
 		}
@@ -150,10 +151,10 @@ func (f *fleet) testVerdict() string {
 			tested, tested+skipped)
 	case len(masqueraded) > 0:
 		return fmt.Sprintf("Passed with a warning: the tunnel can't identify the Pods of %s. Fix that before you use client rules.",
-			strings.Join(masqueraded, ", "))
+			finding.JoinMany(masqueraded))
 	}
 	return fmt.Sprintf("Passed: Pods in %s reach each other. To export a Service of your own, annotate it with isthmus.dev/export=true.",
-		strings.Join(f.names(), ", "))
+		finding.JoinMany(f.names()))
 }
 
 func (f *fleet) site(c *cluster) *verify.Site {

@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -78,7 +79,7 @@ func (f *fleet) disconnect(ctx context.Context) error {
 		_, err := fmt.Fprintln(f.Out, "Dry run: disconnect would refuse, for the reasons above.")
 		return err
 	case f.DryRun:
-		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
+		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", finding.JoinMany(f.names()))
 		return err
 	case len(harms) > 0:
 		return fmt.Errorf("%s\nnothing was changed", strings.Join(harms, "\n"))

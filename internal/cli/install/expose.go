@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // internalAnnotations make a cloud's load balancers internal; they are public by default. The key is the result of
@@ -292,7 +293,8 @@ func (c *cluster) gatewayRemedy(other *cluster) string {
 	case hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)):
 		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.Name, other.Name)
 	case len(ranges) > 0:
-		return fmt.Sprintf("it allows only %s. If %s connects from another address, such as a NAT gateway's, set expose.loadBalancer.sourceRanges in --values", strings.Join(ranges, ", "), other.Name)
+		return fmt.Sprintf("it allows only %s. If %s connects from another address, such as a NAT gateway's, "+
+			"set expose.loadBalancer.sourceRanges in --values", finding.JoinMany(ranges), other.Name)
 	}
 	return fmt.Sprintf("open this port of %s for %s, or choose another gateway with --expose", c.Name, other.Name)
 }

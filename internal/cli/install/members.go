@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/liveness"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -129,7 +130,8 @@ func (f *fleet) removeMembers(ctx context.Context, left []string) error {
 			fmt.Fprintf(f.Out, "%s now connects only to %s\n", c.Name, c.describePath())
 		}
 	}, func(name, context string, err error) {
-		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n", name, strings.Join(left, ", "), err, context)
+		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n",
+			name, finding.JoinMany(left), err, context)
 	})
 	if err != nil {
 		return err

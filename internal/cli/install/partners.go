@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // An invited cluster can be restricted to some namespaces. The restrictions are stored in the PKI directory, for clusters that are
@@ -67,7 +68,7 @@ func Restrict(ctx context.Context, o Options, partner string, namespaces []strin
 	}
 	fmt.Fprintf(o.Out, "Clusters that you connect later get the same restriction. In clusters managed by Helm, kustomize or other partners, set import.rules manually.\n")
 	if len(failed) > 0 {
-		return fmt.Errorf("--namespaces is not active in %s: update these clusters before you send the invitation", strings.Join(failed, ", "))
+		return fmt.Errorf("--namespaces is not active in %s: update these clusters before you send the invitation", finding.JoinMany(failed))
 	}
 	return nil
 }
@@ -126,7 +127,7 @@ func describeRestriction(namespaces []string) string {
 	if slices.Contains(namespaces, anyNamespace) {
 		return "may export in any namespace that your import rules allow"
 	}
-	return "may export only in " + strings.Join(namespaces, ", ") + ", and no aliases"
+	return "may export only in " + finding.JoinMany(namespaces) + ", and no aliases"
 }
 
 // applyPartners applies the stored restrictions to the only cluster of o.

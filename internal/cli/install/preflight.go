@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // Check runs the preflight checks of Connect. It changes nothing, in the clusters or on this machine.
@@ -62,7 +63,7 @@ func Check(ctx context.Context, o Options) error {
 	if err := runSteps(ctx, f.keepClusterNames, f.preflight); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(o.Out, "%s: ok\n", strings.Join(f.names(), ", "))
+	_, err = fmt.Fprintf(o.Out, "%s: ok\n", finding.JoinMany(f.names()))
 	return err
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -53,7 +54,8 @@ func (s *stored) viaEntry(relay string) string {
 func (f *fleet) named(flag, name string) (*cluster, error) {
 	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.Name == name || c.Context == name })
 	if i < 0 {
-		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, values.Quote(name), strings.Join(f.names(), ", "))
+		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context",
+			flag, values.Quote(name), finding.JoinMany(f.names()))
 	}
 	return f.clusters[i], nil
 }

@@ -8,12 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // A cluster's values are lost with it. So the PKI directory has a copy of those that restrict access, for a successor of the same name.
@@ -148,7 +148,7 @@ func (f *fleet) inheritSecurityValues(c *cluster) error {
 	c.inherited = slices.ContainsFunc(restrictingKeys, func(key values.Key[any]) bool { return key.IsSet(kept) })
 	if len(names) > 0 {
 		f.report(c, "restoring %s from %s. Pass its other values, and any that another machine has changed since, with --values",
-			strings.Join(names, ", "), path)
+			finding.JoinMany(names), path)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // detectedKeys are the values that connect chooses unless the user sets them.
@@ -146,7 +147,7 @@ func (f *fleet) checkZoneChange() error {
 		for _, peer := range c.peerNames() {
 			if c.peers[peer].Address != peer && !slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.Name == peer }) {
 				return fmt.Errorf("%s has the zone %s, and all clusters of a clusterset need the same: omit --zone, or add %s with --context",
-					c.Name, strings.Join(was, ", "), peer)
+					c.Name, finding.JoinMany(was), peer)
 			}
 		}
 	}

@@ -175,6 +175,16 @@ func Causes(all []Finding) map[string]string {
 // JoinFirst joins the first few names and counts the rest.
 func JoinFirst(names []string) string {
 	const listed = 3 // more make a message hard to read
+	return joinUpTo(names, listed)
+}
+
+// JoinMany is JoinFirst for a list that the reader usually needs in full, such as the clusters that a command has changed.
+func JoinMany(names []string) string {
+	const listed = 10 // about a line
+	return joinUpTo(names, listed)
+}
+
+func joinUpTo(names []string, listed int) string {
 	if more := len(names) - listed; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:listed], ", "), more)
 	}

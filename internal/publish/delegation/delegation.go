@@ -407,7 +407,7 @@ func (c *Config) isExpected(sorted []string) bool {
 	return slices.Equal(sorted, slices.Sorted(slices.Values(c.NameServers)))
 }
 
-func list(names []string) string { return cmp.Or(strings.Join(names, ", "), "no name server") }
+func list(names []string) string { return cmp.Or(finding.JoinMany(names), "no name server") }
 
 func problem(code finding.Code, remedy, format string, args ...any) *finding.Finding {
 	f := finding.New(code, format, args...)

@@ -227,7 +227,7 @@ func (s *Site) Probe(ctx context.Context, to *Site, remedy string, request func(
 		return waiting, err
 	}
 
-	addresses := strings.Join(r.Addresses, ", ")
+	addresses := finding.JoinMany(r.Addresses)
 	switch {
 	case r.Server == to.Name:
 		return "", nil
