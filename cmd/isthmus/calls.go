@@ -93,7 +93,8 @@ func fetchCalls(ctx context.Context, client *api.Client, name string) (api.Calls
 
 func printCalls(w io.Writer, calls api.Calls) {
 	if calls.NoTunnel {
-		_, _ = fmt.Fprintln(w, "This cluster has no tunnel, or no ready Pod of it, so nothing is counted. Its services may still have clients.")
+		_, _ = fmt.Fprintln(w, "This cluster has no tunnel, or no ready Pod of it, so nothing is counted.\n"+
+			"Its services may still have clients.")
 		return
 	}
 

@@ -61,7 +61,8 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) (
 		return nil, fmt.Errorf("no clusters are registered in %s: run `isthmus connect` first, or set --pki to their directory", pkiDir)
 	}
 	if _, found := all[cluster]; found {
-		return nil, fmt.Errorf("%s is already connected: choose a name other than %s", cluster, finding.JoinMany(slices.Sorted(maps.Keys(all))))
+		return nil, fmt.Errorf("%s is already connected: choose a name other than %s",
+			cluster, finding.JoinMany(slices.Sorted(maps.Keys(all))))
 	}
 	peers, zone := map[string]string{}, ""
 	var relays []string

@@ -68,7 +68,8 @@ func Restrict(ctx context.Context, o Options, partner string, namespaces []strin
 	}
 	fmt.Fprintf(o.Out, "Clusters that you connect later get the same restriction. In clusters managed by Helm, kustomize or other partners, set import.rules manually.\n")
 	if len(failed) > 0 {
-		return fmt.Errorf("--namespaces is not active in %s: update these clusters before you send the invitation", finding.JoinMany(failed))
+		return fmt.Errorf("--namespaces is not active in %s: update these clusters before you send the invitation",
+			finding.JoinMany(failed))
 	}
 	return nil
 }

@@ -346,7 +346,8 @@ func TestResultsAtBothEnds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, accepted := authority(t), make(chan *net.TCPConn, 1)
 			eastCounts, westCounts := prometheus.NewRegistry(), prometheus.NewRegistry()
-			east := start(t, a, "east", server(t, func(c *net.TCPConn) { accepted <- c }), func(c *proxy.Config) { c.Registerer = eastCounts })
+			accept := server(t, func(c *net.TCPConn) { accepted <- c })
+			east := start(t, a, "east", accept, func(c *proxy.Config) { c.Registerer = eastCounts })
 			west := start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = westCounts })
 			west.route(east)
 
