@@ -39,8 +39,8 @@ func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
 	require.False(t, slices.ContainsFunc(calls.Calls, func(c report.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)
 }
 
-// awaitEnded waits until all connections to web.shop have ended in a cluster, and returns their counts.
-func (s *shop) awaitEnded(cluster string) (sum report.Traffic) {
+// awaitEnded waits until a cluster has counted the end of at least n connections and has no open one, and returns the counts.
+func (s *shop) awaitEnded(cluster string, n uint64) (sum report.Traffic) {
 	wait.For(s.t, func(try wait.Try) {
 		calls, err := s.clusters[cluster].API.Calls(s.t.Context())
 		require.NoError(try, err)
@@ -49,7 +49,7 @@ func (s *shop) awaitEnded(cluster string) (sum report.Traffic) {
 		for _, row := range calls.Calls {
 			sum.Add(row)
 		}
-		require.Positive(try, sum.Calls)
+		require.GreaterOrEqual(try, sum.Calls, n) // the gauge and the counter are not read at one instant
 		require.Zero(try, sum.Open)
 	})
 	return sum
@@ -74,8 +74,8 @@ func TestOnlyAbortedRequestsCountAsResets(t *testing.T) {
 			require.Equal(t, "east", c.post("/", ""))
 			c.CloseIdleConnections()
 		}
-		require.Zero(t, s.awaitEnded("east").Resets)
-		require.Zero(t, s.awaitEnded("west").Resets)
+		require.Zero(t, s.awaitEnded("east", 10).Resets)
+		require.Zero(t, s.awaitEnded("west", 10).Resets)
 
 		if http2 { // which cancels a request without a reset of the connection
 			return
@@ -83,7 +83,7 @@ func TestOnlyAbortedRequestsCountAsResets(t *testing.T) {
 		response, err := (&http.Client{Transport: s.client(apiPod, s.virtual, false)}).Get("http://web.shop.global/abort")
 		require.NoError(t, err)
 		require.NoError(t, response.Body.Close())
-		require.EqualValues(t, 1, s.awaitEnded("east").Resets)
+		require.EqualValues(t, 1, s.awaitEnded("east", 11).Resets)
 	})
 }
 
@@ -103,5 +103,5 @@ func TestServerWithoutKeepAliveCountsNoReset(t *testing.T) {
 	})
 
 	require.Equal(t, map[string]int{"ok": 10}, s.client(apiPod, s.virtual, false).count(10, "/"))
-	require.Zero(t, s.awaitEnded("east").Resets)
+	require.Zero(t, s.awaitEnded("east", 10).Resets)
 }
