@@ -21,6 +21,9 @@ import (
 // LingerTime is how long a server gets to close its direction after the caller has closed its own: a long round trip, with a margin.
 const LingerTime = 2 * time.Second
 
+// writeGrace is how long Close waits for a write to return. A quick server's response or end can overtake that return.
+const writeGrace = 100 * time.Millisecond
+
 // Conn reads and writes the bytes of a TCP stream, in the caller's goroutines. Limits, metrics and outlier ejection apply as to
 // a client's socket. One Read may run at a time. There are no deadlines: Close interrupts Read and Write.
 type Conn struct {
@@ -136,7 +139,7 @@ func (c *Conn) closeWriteLocked() error {
 
 // Close ends the stream, and does not block. The first of these cases decides what the server's end gets:
 //
-//  1. A Write or CloseWrite is under way, or the stream has failed: a reset at once.
+//  1. A Write or CloseWrite does not return within writeGrace, or the stream has failed: a reset.
 //  2. Read has returned io.EOF: a regular close.
 //  3. No Read is under way: a regular close, if the server ends its direction within LingerTime and without further bytes.
 //  4. Otherwise: all that was written, a half-close, and then a reset, because the server's further bytes have no reader.
@@ -186,10 +189,11 @@ func (c *Conn) endSending(isWriting bool) (clean bool) {
 	b := c.bridge
 	b.remote.LimitSend(time.Now().Add(link.ConnectTimeout)) // a stalled server must not hold this goroutine forever
 	if isWriting {
-		if !b.haveBothEndedRegularly() {
+		select {
+		case c.writeLock <- struct{}{}:
+		case <-time.After(writeGrace):
 			return false
 		}
-		c.writeLock <- struct{}{} // the server's end has overtaken the return of CloseWrite
 	}
 	defer func() { <-c.writeLock }()
 
