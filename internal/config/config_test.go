@@ -362,7 +362,7 @@ func TestLoadNamesTheFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "watcher.yaml")
 	_, err := Load(file)
-	require.EqualError(t, err, file+": cannot be read: no such file or directory: give the watcher's own file with -c")
+	require.EqualError(t, err, file+": cannot be read: no such file or directory: give a file with -c")
 	require.NoError(t, os.WriteFile(file, []byte(strings.Join(base, "\n")), 0o600))
 	c, err := Load(file)
 	require.NoError(t, err)

@@ -31,7 +31,7 @@ func Load(file string) (*Config, error) {
 func Read(file string) ([]byte, error) {
 	text, err := textfile.ReadFile(file, MaxFileSize)
 	if cause, ok := errors.AsType[*os.PathError](err); ok {
-		return nil, Problems{{File: file, Text: fmt.Sprintf("cannot be read: %v: give the watcher's own file with -c", cause.Err)}}
+		return nil, Problems{{File: file, Text: fmt.Sprintf("cannot be read: %v: give a file with -c", cause.Err)}}
 	}
 	return text, err
 }

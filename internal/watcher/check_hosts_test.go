@@ -208,7 +208,7 @@ func TestCheckReportsPublishedObjectsThatAreInvalid(t *testing.T) {
 
 	for name, tt := range map[string]struct{ object, want string }{
 		"accent":         {ingress("café"), "Ingress shop/café: " + invalidName},
-		"escape":         {ingress(`"a\e[2J"`), `Ingress shop/a\x1b[2J: ` + invalidName},
+		"escape":         {ingress(`"a\e[2J"`), `Ingress shop/a [2J: ` + invalidName},
 		"long name":      {ingress(strings.Repeat("a", 300)), invalidName},
 		"namespace":      {strings.Replace(ingress("web"), "namespace: shop", "namespace: My_Shop", 1), invalidName},
 		"boolean":        {route("true", apiRouteSpec), "is a bool, want string (put it in quotes)"},

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -123,8 +122,8 @@ const maxLines = 10
 // rejectConfig reports the file's errors, one per line. The active configuration is kept.
 func (w *Watcher) rejectConfig(problems string) {
 	lines := strings.Split(problems, "\n")
-	if more := len(lines) - maxLines; more > 0 {
-		lines = append(lines[:maxLines], fmt.Sprintf("%s: has %d more errors: see `isthmus check`", w.config.File(), more))
+	if len(lines) > maxLines {
+		lines = append(lines[:maxLines], w.config.File()+": has more errors: see `isthmus check`")
 	}
 
 	w.reloads.recordFailure(lines)

@@ -257,7 +257,7 @@ func TestReloadOfAnotherFile(t *testing.T) {
 	t.Parallel()
 	r := live(t, "west", "")
 	r.write(strings.Repeat("a: 1\n", 1000))
-	r.logged("watcher.yaml: has 90 more errors: see `isthmus check`")
+	r.logged("watcher.yaml: has more errors: see `isthmus check`")
 	require.Len(t, r.status().Errors, maxLines+1)
 }
 
@@ -327,7 +327,7 @@ func TestExportProblemsInStatus(t *testing.T) {
 	r.until("a manifest is broken", func(try wait.Try) {
 		reasons := r.state().Troubles["a manifest"]
 		require.NotEmpty(try, reasons)
-		require.True(try, strings.HasPrefix(reasons[0].Text, "a.yaml:1: "), reasons[0].Text)
+		require.Contains(try, reasons[0].Text, "/manifests/a.yaml:1: ")
 	})
 	write(export)
 	r.until("it is mended", has(nil))

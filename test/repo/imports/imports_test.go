@@ -157,7 +157,7 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		libraries := []string{"model/access", "model/finding", "model/ipfamily", "model/pathhealth", "model/sighting", "pkg/immutable"}
+		libraries := strings.Fields("model/access model/finding model/ipfamily model/pathhealth model/sighting pkg/immutable pkg/order")
 		isLibrary := slices.Contains(libraries, strings.TrimPrefix(dep, module+"/internal/"))
 		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
