@@ -31,7 +31,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 		state := s.handler.state()
 		if state.Tunnel.ReadAt.After(noted) {
 			noted = state.Tunnel.ReadAt
-			s.handler.noteClients(&state.Tunnel)
+			s.handler.noteClients(&state.Tunnel, len(state.Waiting) > 0)
 		}
 		s.handler.observed.Store(new(state.observations()))
 		s.handler.noteStoppedPods(state)
@@ -63,14 +63,17 @@ func (h *handler) scan(state State) {
 }
 
 // noteClients tells the impact tracker which services have clients that were not denied, and who those are.
-func (h *handler) noteClients(r *collector.Snapshot) {
+func (h *handler) noteClients(r *collector.Snapshot, isTableIncomplete bool) {
 	current := r.History.Current()
 	for _, t := range r.Traffic {
 		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
-		hasClients := t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0
+		hasNewTraffic := rate.Connections > rate.Denied || rate.Requests > 0
+		hasClients := t.Open > 0 || hasNewTraffic
 		if hasClients && t.Service != "" {
-			isLocal := t.From == h.about.Cluster
-			h.impact.NoteUse(impact.Use{Service: discovery.Key(t.Service), From: t.From, To: t.To, IsLocal: isLocal, IsOpen: t.Open > 0})
+			h.impact.NoteUse(impact.Use{
+				Service: discovery.Key(t.Service), From: t.From, To: t.To,
+				IsLocal: t.From == h.about.Cluster, IsOpen: t.Open > 0, MayBeOld: !hasNewTraffic || isTableIncomplete,
+			})
 		}
 	}
 	h.impact.NameClients(r.Clients)

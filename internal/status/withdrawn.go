@@ -28,7 +28,7 @@ func (f *findings) checkWithdrawals() {
 	for _, text := range describeWithdrawals(sudden, "withdrawn") {
 		f.add(finding.ServiceUnavailable, f.Cluster,
 			"export it again, or check `import` in watcher.yaml. If this is intended, the problem ends after 15 minutes: "+
-				"next time, drain it first with isthmus.dev/weight=0", "%s", text)
+				"next time, drain it a minute earlier with isthmus.dev/weight=0", "%s", text)
 	}
 	for _, text := range describeWithdrawals(drained, "drained and withdrawn") {
 		f.note(finding.ServiceDormant, f.Cluster, "export it again if its clients still need it", "%s", text)

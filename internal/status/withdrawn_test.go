@@ -49,10 +49,11 @@ func TestClientsOfWithdrawnNameAreRestricted(t *testing.T) {
 	}
 	const pod, portForward = "10.1.2.3:4000", "127.0.0.1:4000"
 
+	server.handler.impact.NoteUse(impact.Use{Service: "gone.shop", From: "west", To: "east", IsLocal: true}) // its start
 	fake.reports.Watch()
 	for range 2 { // the first round finds the withdrawal, and the second its clients
 		fake.reports.ReadCounters(t.Context())
-		server.handler.noteClients(new(fake.reports.Snapshot()))
+		server.handler.noteClients(new(fake.reports.Snapshot()), false)
 		server.handler.scan(fake.show())
 	}
 	require.Contains(t, statusFor(pod), "while it had clients in west, most recently west/payroll/job")

@@ -136,7 +136,7 @@ func (a *assessment) addUsedName(w *World, name discovery.Key, u *usage) {
 		a.used[name] = u.localAt
 	}
 
-	isRevoked := !u.withdrawnAt.IsZero() && w.Revoked[u.server] && discovery.FindCluster(*w.Table.Records(), u.server) == nil
+	isRevoked := w.Revoked[u.server] && discovery.FindCluster(*w.Table.Records(), u.server) == nil && w.Table.Lookup(name) == nil
 	if isRevoked {
 		if hasLocalClients {
 			a.add([]Service{{Name: name, Obstacles: []Obstacle{{Cluster: u.server, Reason: serving.Revoked}}}}, u.localAt)

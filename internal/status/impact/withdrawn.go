@@ -41,6 +41,8 @@ type Use struct {
 	To      string // the servers' cluster; "" if none has accepted the connections
 	IsLocal bool   // From is the local cluster
 	IsOpen  bool   // some connections have not ended
+	// MayBeOld reports that the traffic does not prove a recent export: nothing new has begun, or the table is incomplete.
+	MayBeOld bool
 }
 
 // usage is what is remembered of a name with clients. Reports share clients, so that is replaced and never modified.
@@ -49,6 +51,7 @@ type usage struct {
 	openAt   time.Time            // when it last had an open connection
 	clusters map[string]time.Time // when each cluster last had a client
 	server   string               // the last cluster that has accepted a connection
+	isRecent bool                 // some use was not MayBeOld
 
 	listedAt          time.Time // the last assessment that has found it in the table
 	isDrained, isTest bool      // at that time
@@ -76,6 +79,7 @@ func (t *Tracker) NoteUse(use Use) {
 
 	now := time.Now()
 	u.server = cmp.Or(use.To, u.server)
+	u.isRecent = u.isRecent || !use.MayBeOld
 	if _, isKnown := u.clusters[use.From]; isKnown || use.IsLocal || len(u.clusters) < maxClientClusters {
 		u.clusters[use.From] = now
 	}
@@ -151,7 +155,10 @@ func (u *usage) followTable(w *World, name discovery.Key) {
 		if u.listedAt.IsZero() { // the counters that show its first client have come after its end
 			u.isTest = selftest.IsExport(u.server, namespace, service)
 		}
-		hasExisted := !u.listedAt.IsZero() || u.server != "" // a rule may send clients to a name that was never exported
+
+		// A rule may send clients to a name that was never exported, and a connection may outlive its export by hours.
+		wasServed := u.server != "" && u.isRecent
+		hasExisted := !u.listedAt.IsZero() || wasServed
 		if hasExisted && u.withdrawnAt.IsZero() {
 			u.withdrawnAt = time.Now()
 		}

@@ -94,6 +94,9 @@ func TestWhichWithdrawalsCount(t *testing.T) {
 		"a drained cluster":      {use: localUse, before: withExport(withdrawn(), drainedEast, "db.shop", false), want: "note"},
 		"one of two was drained": {use: localUse, before: withExport(twoExports, east, "db.shop", true), want: "outage"},
 
+		"a connection from before the watcher's start":  {use: impact.Use{Service: "db.shop", To: "east", IsOpen: true, MayBeOld: true}},
+		"a new connection to a name that has just left": {use: impact.Use{Service: "db.shop", To: "east"}, want: "problem"},
+
 		"the test server":                named("hello-east.isthmus-test", ""),
 		"the test of addresses":          named("addr-east.isthmus-test", ""),
 		"a test whose counters are late": {use: useOf("hello-east.isthmus-test")},
