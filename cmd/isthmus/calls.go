@@ -80,7 +80,7 @@ func fetchCalls(ctx context.Context, client *api.Client, name string) (api.Calls
 	}
 
 	// A deleted Service is unknown, but its former clients are still counted. An empty table would hide a misspelled name.
-	labels := strings.SplitN(strings.ToLower(name), ".", 3)
+	labels := strings.SplitN(answer.PlainName(name), ".", 3)
 	if len(labels) < 2 {
 		return api.Calls{}, nameErr
 	}

@@ -109,6 +109,7 @@ func TestCallsCommand(t *testing.T) {
 		"":                    {"web.shop", "deleted.shop"},
 		"web -n shop":         {"web.shop"},
 		"alias.shop.global":   {"web.shop"},
+		"shop/deleted":        {"deleted.shop"},
 		"Deleted.shop.global": {"deleted.shop"},
 	} {
 		code, out, stderr := calls(args)

@@ -155,6 +155,12 @@ rules:
   - apiGroups: [""]
     resources: [pods/portforward]
     verbs: [create, get] # WebSockets need get
+  - apiGroups: [apps] # with the Events, they show Pods that cannot be created
+    resources: [daemonsets, deployments]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list]
   - apiGroups: [coordination.k8s.io] # names the leading watcher, whose status is the most complete
     resources: [leases]
     resourceNames: [isthmus-watcher]
