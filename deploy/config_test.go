@@ -77,13 +77,13 @@ func TestConfigurationsAreValid(t *testing.T) {
 					continue
 				}
 
+				require.NoError(t, err, "%s\n%s", out, text)
+				if name == "main-dns" {
+					require.Contains(t, lines[0], "kubernetes: access to the API server is not checked")
+					lines = lines[1:]
+				}
 				require.Len(t, lines, 2, "the note, and the result: %s\n%s", out, text)
 				require.Contains(t, lines[0], "tls: not checked")
-				if name == "main-dns" { // CoreDNS's own plugin cannot be set up without an API server
-					require.Contains(t, lines[1], "plugin/kubernetes: unable to load in-cluster configuration")
-				} else {
-					require.NoError(t, err, "%s\n%s", out, text)
-				}
 			}
 		})
 	}

@@ -112,7 +112,7 @@ func (s *Source) reread(names []string) (*kube.Source, error) {
 	possibleServices := d.possibleServiceNames()
 	for _, name := range names {
 		if label, _, _ := strings.Cut(name, "."); possibleServices[label] != nil {
-			return nil, fmt.Errorf("%s may be in an invalid manifest: %s", name, possibleServices[label].content.errs[0])
+			return nil, fmt.Errorf("%s may be in an invalid manifest: %w", name, possibleServices[label].content.errs[0])
 		}
 	}
 

@@ -130,7 +130,7 @@ func TestInvalidWatcherYAML(t *testing.T) {
 		},
 		{"no manifests directory", "dir: manifests", "dir: absent", "dir:", []string{"source.manifests.dir: ", file("absent"), "no such file or directory", "create it"}},
 		{"address of another machine", `listen: "127.0.0.1:`, `listen: "192.0.2.77:`, "gossip:", []string{"gossip.listen: ", "not this machine's", "gossip.advertise"}},
-		{"not YAML", "clusterset: test", "clusterset: [test", "", []string{"not YAML"}},
+		{"not YAML", "clusterset: test", "clusterset: [test", "", []string{"check the syntax"}},
 		{"empty cluster name", "cluster: west", `cluster: ""`, "cluster: \"", []string{"cluster: ", "is empty"}},
 		{"state that is a file", "state: state", "state: ca.crt", "state:", []string{"state: ", file("ca.crt"), "name a directory"}},
 	} {

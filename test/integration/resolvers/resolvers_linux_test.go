@@ -67,9 +67,9 @@ func queries() []query {
 		{name: "kubernetes", kind: both, want: "10.96.0.1", search: true},
 		{name: "kubernetes.default", kind: both, want: "10.96.0.1", search: true},
 		{name: "kubernetes.default", kind: v4, want: "10.96.0.1", search: true},
-		{name: "10.96.0.10", kind: ptr, want: "user-service.production.global"},
+		{name: "10.96.0.10", kind: ptr, want: "west.user-service.production.global"},
 		{name: "192.0.2.2", kind: ptr, want: "east.gateway.global"},
-		{name: "fd00::7", kind: ptr, want: "dual.production.global"},
+		{name: "fd00::7", kind: ptr, want: "west.dual.production.global"},
 		{name: "10.96.0.99", kind: ptr, want: nxdomain},
 	}
 }
