@@ -275,9 +275,11 @@ func TestFailoverCheckWithoutTunnel(t *testing.T) {
 			setup{}, survival.OK, "its gateway 203.0.113.2:PORT accepts TCP connections, which does not prove that a server replies",
 		},
 		"a headless service": {setup{isHeadless: true}, survival.OK, "its gateway 203.0.113.2:PORT accepts TCP connections"},
-		"machines":           {setup{isList: true}, survival.OK, "its server 198.51.100.2:PORT accepts TCP connections"},
+		// This is about west's check. East's own would race with it, and give another cause.
+		"machines": {setup{isList: true, check: "none"}, survival.OK, "its server 198.51.100.2:PORT accepts TCP connections"},
 		"machines on a shared network": {
-			setup{isList: true, config: "network: one\n"}, survival.OK, "its server 198.51.100.2:PORT accepts TCP connections",
+			setup{isList: true, check: "none", config: "network: one\n"},
+			survival.OK, "its server 198.51.100.2:PORT accepts TCP connections",
 		},
 		"an HTTP check": {
 			setup{hasNoGateway: true, config: fmt.Sprintf(defaultSet, "http")},
