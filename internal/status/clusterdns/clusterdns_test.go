@@ -173,7 +173,8 @@ func TestRepairIsNoticedAtOnce(t *testing.T) {
 		client := fakekube.New(service("isthmus-dns", agentsIP), epoch(""))
 		c := New(Config{Resolv: file, Port: port, Zones: []string{"global"}, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler)})
 		go func() { _ = c.Run(t.Context()) }()
-		for range 5 { // a check may be due by chance
+		time.Sleep(settleTime) // until then, a zone that was never forwarded is not queried
+		for range 5 {          // a check may be due by chance
 			cluster.now(rcode(dns.RcodeNameError))
 			time.Sleep(3 * time.Minute)
 			require.Len(t, c.Findings(), 1)
