@@ -133,10 +133,10 @@ func (s *simulation) exporterParts(w *watcher, decider *answer.Decider) []part {
 		Feed: func(ctx context.Context, stores map[string]kube.Store, ready func()) {
 			s.mu.Lock()
 			c.stores = stores
-			s.mu.Unlock()
-
 			c.feedInfrastructure(s.t)
 			c.feedObjects(s.t)
+			s.mu.Unlock()
+
 			ready()
 			<-ctx.Done()
 		},
