@@ -61,8 +61,10 @@ var fields = []struct {
 	{"LoadBalancerStatus", applied, "ingress", ""},
 	{"LoadBalancerIngress", applied, "ip hostname ports", ""},
 	{"LoadBalancerIngress", irrelevant, "ipMode", atKubeProxy},
-	{"PortStatus", reported, "error",
-		"service: {spec: {type: LoadBalancer}, status: {loadBalancer: {ingress: [{ip: 192.0.2.1, ports: [{port: 1}, {port: 80, error: X}]}]}}}"},
+	{
+		"PortStatus", reported, "error",
+		"service: {spec: {type: LoadBalancer}, status: {loadBalancer: {ingress: [{ip: 192.0.2.1, ports: [{port: 1}, {port: 80, error: X}]}]}}}",
+	},
 	{"PortStatus", irrelevant, "port protocol", "they repeat the spec"},
 
 	// EndpointSlices
@@ -129,8 +131,10 @@ var fields = []struct {
 	{"HTTPRouteMatch", applied, "path headers queryParams method", ""},
 	{"GRPCRouteMatch", applied, "method headers", ""},
 	{"HTTPPathMatch", applied, "value", ""},
-	{"HTTPPathMatch", reported, "type",
-		"route: {spec: {rules: [{matches: [{path: {type: Exact, value: /}}], backendRefs: [{name: user, port: 80}]}]}}"},
+	{
+		"HTTPPathMatch", reported, "type",
+		"route: {spec: {rules: [{matches: [{path: {type: Exact, value: /}}], backendRefs: [{name: user, port: 80}]}]}}",
+	},
 	{"GRPCMethodMatch", applied, "method", ""},
 	{"GRPCMethodMatch", irrelevant, "type service", atGateway},
 	{"HTTPHeaderMatch HTTPQueryParamMatch GRPCHeaderMatch", irrelevant, "type name value", atGateway},
@@ -165,27 +169,39 @@ var fields = []struct {
 
 	// Istio's machines
 	{"ServiceEntry", applied, "hosts ports location resolution endpoints workloadSelector", ""},
-	{"ServiceEntry", reported, "addresses subjectAltNames exportTo",
-		"entry: {addresses: [240.0.0.1], subjectAltNames: [a], exportTo: [.]}"},
+	{
+		"ServiceEntry", reported, "addresses subjectAltNames exportTo",
+		"entry: {addresses: [240.0.0.1], subjectAltNames: [a], exportTo: [.]}",
+	},
 	{"ServiceEntry.ports", applied, "name number protocol targetPort", ""},
 	{"ServiceEntry.workloadSelector", applied, "labels", ""},
 	{"ServiceEntry.endpoints WorkloadEntry", applied, "address labels ports", ""},
-	{"ServiceEntry.endpoints", reported, "locality weight network serviceAccount",
-		"entry: {endpoints: [{address: 192.0.2.1, locality: far, weight: 9, network: a, serviceAccount: a}, {address: 192.0.2.2}]}"},
-	{"WorkloadEntry", reported, "locality weight network serviceAccount",
-		"workload: {spec: {locality: far, weight: 9, network: a, serviceAccount: a}}"},
+	{
+		"ServiceEntry.endpoints", reported, "locality weight network serviceAccount",
+		"entry: {endpoints: [{address: 192.0.2.1, locality: far, weight: 9, network: a, serviceAccount: a}, {address: 192.0.2.2}]}",
+	},
+	{
+		"WorkloadEntry", reported, "locality weight network serviceAccount",
+		"workload: {spec: {locality: far, weight: 9, network: a, serviceAccount: a}}",
+	},
 	{"WorkloadGroup", applied, "metadata template probe", ""},
 	{"WorkloadGroup.metadata WorkloadGroup.template", applied, "labels", ""},
 	{"WorkloadGroup.metadata", irrelevant, "annotations", "Istio copies them to the WorkloadEntries"},
-	{"WorkloadGroup.template", irrelevant, "address ports locality weight network serviceAccount",
-		"Istio copies them to the WorkloadEntries"},
+	{
+		"WorkloadGroup.template", irrelevant, "address ports locality weight network serviceAccount",
+		"Istio copies them to the WorkloadEntries",
+	},
 	{"WorkloadGroup.probe", applied, "httpGet tcpSocket grpc", ""},
 	{"WorkloadGroup.probe", reported, "exec", "group: {spec: {probe: {exec: {command: [check]}}}}"},
-	{"WorkloadGroup.probe", reported, "initialDelaySeconds periodSeconds timeoutSeconds successThreshold failureThreshold",
-		"group: {spec: {probe: {initialDelaySeconds: 1, periodSeconds: 1, timeoutSeconds: 1, successThreshold: 1, failureThreshold: 1}}}"},
+	{
+		"WorkloadGroup.probe", reported, "initialDelaySeconds periodSeconds timeoutSeconds successThreshold failureThreshold",
+		"group: {spec: {probe: {initialDelaySeconds: 1, periodSeconds: 1, timeoutSeconds: 1, successThreshold: 1, failureThreshold: 1}}}",
+	},
 	{"WorkloadGroup.probe.httpGet", applied, "scheme port path", ""},
-	{"WorkloadGroup.probe.httpGet", reported, "host httpHeaders",
-		"group: {spec: {probe: {httpGet: {port: 80, host: a, httpHeaders: [{}]}}}}"},
+	{
+		"WorkloadGroup.probe.httpGet", reported, "host httpHeaders",
+		"group: {spec: {probe: {httpGet: {port: 80, host: a, httpHeaders: [{}]}}}}",
+	},
 	{"WorkloadGroup.probe.tcpSocket WorkloadGroup.probe.grpc", applied, "port", ""},
 	{"WorkloadGroup.probe.tcpSocket", reported, "host", "group: {spec: {probe: {tcpSocket: {port: 80, host: a}}}}"},
 	{"WorkloadGroup.probe.grpc", reported, "service", "group: {spec: {probe: {grpc: {port: 80, service: a}}}}"},
@@ -258,10 +274,15 @@ func walkFields(theirs, ours reflect.Type, visit func(field string, isDropped bo
 func TestEveryFieldIsClassified(t *testing.T) {
 	uses, found := classifiedFields(t, false), map[string]bool{}
 	for _, types := range [][2]any{
-		{corev1.Service{}, corev1.Service{}}, {discoveryv1.EndpointSlice{}, discoveryv1.EndpointSlice{}},
-		{gatewayv1.Gateway{}, export.Gateway{}}, {gatewayv1.ListenerSet{}, export.Gateway{}},
-		{gatewayv1.HTTPRoute{}, export.Route{}}, {gatewayv1.GRPCRoute{}, export.Route{}}, {gatewayv1.TLSRoute{}, export.Route{}},
-		{gatewayv1.TCPRoute{}, export.Route{}}, {gatewayv1.UDPRoute{}, export.Route{}},
+		{corev1.Service{}, corev1.Service{}},
+		{discoveryv1.EndpointSlice{}, discoveryv1.EndpointSlice{}},
+		{gatewayv1.Gateway{}, export.Gateway{}},
+		{gatewayv1.ListenerSet{}, export.Gateway{}},
+		{gatewayv1.HTTPRoute{}, export.Route{}},
+		{gatewayv1.GRPCRoute{}, export.Route{}},
+		{gatewayv1.TLSRoute{}, export.Route{}},
+		{gatewayv1.TCPRoute{}, export.Route{}},
+		{gatewayv1.UDPRoute{}, export.Route{}},
 	} {
 		walkFields(reflect.TypeOf(types[0]), reflect.TypeOf(types[1]), func(field string, isDropped bool) {
 			found[field] = true

@@ -138,8 +138,10 @@ func TestRefusedObjectsBesideGoodOnes(t *testing.T) {
 			"apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: user}\nspec: {rules: [{http: {paths: [{backend: {serviceName: user}}]}}]}\n",
 			`user.yaml:4: unknown field "spec.rules[0].http.paths[0].backend.serviceName": did you mean service?`,
 		},
-		"a template of Helm": {"apiVersion: v1\nkind: Service\nmetadata:\n  name: {{ .Values.name }}-a\n",
-			"user.yaml:3: did not find expected key: check the syntax from this line on"},
+		"a template of Helm": {
+			"apiVersion: v1\nkind: Service\nmetadata:\n  name: {{ .Values.name }}-a\n",
+			"user.yaml:3: did not find expected key: check the syntax from this line on",
+		},
 		"no name": {"apiVersion: v1\nkind: Service\nmetadata: {}\n", "user.yaml:1: Service: metadata.name is empty"},
 	} {
 		t.Run(name, func(t *testing.T) {

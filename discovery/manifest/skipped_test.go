@@ -18,8 +18,10 @@ func TestNoObjectIsSkippedInSilence(t *testing.T) {
 	require.NoError(t, err)
 
 	for _, tt := range []struct{ name, text, want string }{
-		{"joined without a separator", serviceYAML("web") + serviceYAML("api"),
-			`a.yaml:12: key "apiVersion" is already given in line 1: keep one, or put --- between the objects`},
+		{
+			"joined without a separator", serviceYAML("web") + serviceYAML("api"),
+			`a.yaml:12: key "apiVersion" is already given in line 1: keep one, or put --- between the objects`,
+		},
 		{"joined after another kind", "apiVersion: v1\nkind: ConfigMap\n" + serviceYAML("web"), `a.yaml:3: key "apiVersion" is already`},
 		{"joined in a List", "apiVersion: v1\nkind: List\nitems:\n- kind: Service\n  kind: Service\n", `a.yaml:5: key "kind" is already`},
 		{"JSON with a repeated key", `{"kind": "Pod", ` + service[1:], `a.yaml:1: key "kind" is already`},

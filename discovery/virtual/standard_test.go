@@ -48,33 +48,44 @@ func TestStandard(t *testing.T) {
 		want     string // the ServiceImport's type, affinity, families and ports
 		slices   string
 	}{
-		{"a port without a name",
+		{
+			"a port without a name",
 			clusters{"east": exported(1, "192.0.2.1", discovery.Port{Protocol: discovery.TCP, Port: 80, Gateway: 30080})},
 			"ClusterSetIP None [IPv4] :80", `
 None :TCP/80
-east-ipv4 :TCP/30080 192.0.2.1`},
-		{"several names for one port",
+east-ipv4 :TCP/30080 192.0.2.1`,
+		},
+		{
+			"several names for one port",
 			clusters{"east": since(2, exported(1, "192.0.2.1", http)), "north": since(1, exported(1, "192.0.2.9", renamed), affine)},
 			"ClusterSetIP ClientIP [IPv4] web:80", `
 ClientIP web:TCP/80
 east-ipv4 web:TCP/30080 192.0.2.1
-north-ipv4 web:TCP/30080 192.0.2.9`},
-		{"one name for several ports",
+north-ipv4 web:TCP/30080 192.0.2.9`,
+		},
+		{
+			"one name for several ports",
 			clusters{"east": since(1, exported(1, "192.0.2.1", http), affine), "north": since(2, exported(1, "192.0.2.9", moved))},
 			"ClusterSetIP ClientIP [IPv4] http:80", `
 ClientIP http:TCP/80 8080-tcp:TCP/8080
 east-ipv4 http:TCP/30080 192.0.2.1
-north-ipv4 8080-tcp:TCP/30080 192.0.2.9`},
-		{"a port that is only elsewhere",
+north-ipv4 8080-tcp:TCP/30080 192.0.2.9`,
+		},
+		{
+			"a port that is only elsewhere",
 			clusters{"east": since(1, exported(1, "192.0.2.1", http, dns)), "west": since(2, exported(4, "", http))},
 			"ClusterSetIP None [IPv4] http:80 53-udp:53", `
 None 53-udp:UDP/53 http:TCP/80
 east-ipv4 53-udp:UDP/30053 192.0.2.1
-`},
-		{"a name that belongs to another port", clusters{"east": exported(1, "192.0.2.1", dns, hostile)},
+`,
+		},
+		{
+			"a name that belongs to another port",
+			clusters{"east": exported(1, "192.0.2.1", dns, hostile)},
 			"ClusterSetIP None [IPv4] 53-udp:53 81-tcp:81", `
 None 53-udp:UDP/53 81-tcp:TCP/81
-east-ipv4 53-udp:UDP/30053 81-tcp:TCP/30080 192.0.2.1`},
+east-ipv4 53-udp:UDP/30053 81-tcp:TCP/30080 192.0.2.1`,
+		},
 		{"headless", clusters{"east": since(1, exported(1, "192.0.2.1", http), headless), "north": since(2, exported(1, "192.0.2.9", http))}, "Headless None [IPv4] http:80", `
 None http:TCP/80
 east-ipv4 http:TCP/30080 192.0.2.1=web-0
@@ -85,9 +96,11 @@ east-ipv4 http:TCP/30080 192.0.2.1`},
 		{"two Pods on the clients' network", clusters{"flat": since(1, exported(2, "192.0.2.1", http), headless, two)}, "Headless None [IPv4] http:80", `
 None http:TCP/80
 flat-ipv4 http:TCP/80 10.1.0.1=web-0 10.1.0.2=web-1`},
-		{"headless, but later",
+		{
+			"headless, but later",
 			clusters{"east": since(2, exported(1, "192.0.2.1", http), headless), "north": since(1, exported(1, "192.0.2.9", http))},
-			"ClusterSetIP None [IPv4] http:80", ""},
+			"ClusterSetIP None [IPv4] http:80", "",
+		},
 		{"headless without a port", clusters{"east": since(1, exported(1, "192.0.2.1"), headless)}, "Headless None [IPv4]", "\nnothing"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

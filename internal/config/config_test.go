@@ -283,8 +283,10 @@ watcher.yaml:7: import.clusters.allow[1]: "a.b": wants lower-case letters, digit
 		{"not YAML, no-break space", "network:\u00a0a\nstate: b", "watcher.yaml:5: the line has a no-break space (U+00A0): use a regular space"},
 		{"Windows-1252", "network: a\n# f\xfcr", "watcher.yaml:6: invalid UTF-8: save the file as UTF-8"},
 		{"two documents", "---\ncluster: east", "watcher.yaml:6: a second document begins here: give one"},
-		{"two documents after an empty one", "---\n# nothing\n---\ncluster: east",
-			"watcher.yaml:8: a second document begins here: give one"},
+		{
+			"two documents after an empty one", "---\n# nothing\n---\ncluster: east",
+			"watcher.yaml:8: a second document begins here: give one",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			text := strings.Join(base, "\n") + "\n" + tt.text + "\n"

@@ -109,8 +109,10 @@ func TestRoutingErrors(t *testing.T) {
 		{"distribute without all", "routing:\n  distribute:\n  -", `watcher.yaml:7: routing.distribute[0].from: "" has an empty segment: want *, REGION/*, REGION/ZONE/* or REGION/ZONE/SUBZONE` + "\n" +
 			`watcher.yaml:7: routing.distribute[0].to: is empty: name the localities and their weights`},
 		{"distribute to nothing", "routing:\n  distribute:\n  - from: a\n    to:", `watcher.yaml:8: routing.distribute[0].to: is empty: name the localities and their weights`},
-		{"distribute, star without quotes", "routing:\n  distribute:\n  - {from: *, to: {a: 100}}",
-			"watcher.yaml:7: a value starts with * or &: put it in quotes"},
+		{
+			"distribute, star without quotes", "routing:\n  distribute:\n  - {from: *, to: {a: 100}}",
+			"watcher.yaml:7: a value starts with * or &: put it in quotes",
+		},
 
 		{"service without match", "routing:\n  services:\n  - order: latency", `watcher.yaml:7: routing.services[0].match: "": want NAMESPACE/NAME, where * matches any characters`},
 		{"service of no namespace", "routing:\n  services:\n  - match: payment", `watcher.yaml:7: routing.services[0].match: "payment": want NAMESPACE/NAME, where * matches any characters`},

@@ -66,8 +66,10 @@ func TestOutlierDetection(t *testing.T) {
 		{"{consecutive5xxErrors: 0}", 0, 30 * time.Second, ""},
 		{"{consecutiveErrors: 3}", 3, 30 * time.Second, "Istio ignores it"},
 		{"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 0}", 0, 30 * time.Second, "Istio then uses 5"},
-		{"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 8, consecutive5xxErrors: 1}",
-			8, 30 * time.Second, "8 applies to all failures"},
+		{
+			"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 8, consecutive5xxErrors: 1}",
+			8, 30 * time.Second, "8 applies to all failures",
+		},
 		{"{baseEjectionTime: 48h}", 5, time.Hour, "baseEjectionTime is limited to 1h"},
 		{"{maxEjectionPercent: 10}", 5, 30 * time.Second, "are not used"},
 		{"{baseEjectionTime: soon}", -1, 0, "baseEjectionTime must be a duration"},

@@ -152,8 +152,10 @@ func TestUses(t *testing.T) {
 		{dr, "host: cart, " + subsetV1, "^not used for cart.shop: .*balance=request", "cart.shop", false},
 		{dr, "host: web, trafficPolicy: {connectionPool: {}, loadBalancer: {simple: RANDOM}}", "^not used: .*connectionPool.*; not used: .*simple", "web.shop", false},
 		{dr, "host: web, trafficPolicy: {portLevelSettings: [], outlierDetection: {}}", "^applied without one field: .*portLevelSettings", "web.shop", false},
-		{dr, "host: web, trafficPolicy: {loadBalancer: {localityLbSetting: {distribute: 1}}}",
-			"^not used: .*must be a list", "web.shop", true},
+		{
+			dr, "host: web, trafficPolicy: {loadBalancer: {localityLbSetting: {distribute: 1}}}",
+			"^not used: .*must be a list", "web.shop", true,
+		},
 		{dr, "host: web, subsets: [{name: v1, lables: {version: v1}}]", `^not used: .*did you mean "labels"`, "web.shop", true},
 		{dr, "host: plain, subsets: [{name: v1, labels: {version: 1}}]", "^not used: .*is not a label", "plain.shop", false},
 		{dr, "host: web, subsets: [{name: v1}, {name: v1}]", "^applied without some subsets: .*same name: v1", "web.shop", false},

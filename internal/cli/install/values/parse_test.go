@@ -68,8 +68,10 @@ func TestParseValues(t *testing.T) {
 		{"the flag overrides the file", "expose: Invalid", "tunnel", map[string]any{"expose": "tunnel"}},
 		{"null is kept for Helm", "security: null\nimage: {tag: }", "", map[string]any{"security": nil, "image": map[string]any{"tag": nil}}},
 		{"the last key wins, as in Helm", "mcs: false\nmcs: true", "", map[string]any{"mcs": true}},
-		{"documents are merged, as in Helm", "image: {tag: a}\nmcs: false\n---\nmcs: true\n---\n", "",
-			map[string]any{"mcs": true, "image": map[string]any{"tag": "a"}}},
+		{
+			"documents are merged, as in Helm", "image: {tag: a}\nmcs: false\n---\nmcs: true\n---\n", "",
+			map[string]any{"mcs": true, "image": map[string]any{"tag": "a"}},
+		},
 		{"YAML 1.1, as in Helm", "mcs: yes", "", map[string]any{"mcs": true}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
