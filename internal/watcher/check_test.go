@@ -248,12 +248,12 @@ func TestCheckManifestsWithHandwrittenSlice(t *testing.T) {
 	pinned := strings.Replace(withSelector, "spec: {", "spec: {clusterIP: 10.96.0.2, ", 1)
 
 	for name, tt := range map[string]struct{ text, want string }{
-		"a target port":           {manifests, ""},
-		"beside a selector":       {withSelector, ""},
-		"with its own cluster IP": {pinned, ""},
-		"another port name":       {strings.Replace(pinned, "name: https", "name: tls", 1), "port 443 has no backend"},
-		"a complete directory":    {strings.Replace(withSelector, "selector:", "clusterIP: 10.96.0.2, selector:", 1), "set port: 8443"},
-		"several addresses":       {strings.Replace(manifests, "192.0.2.1", "192.0.2.1, 192.0.2.2", 1), "only the first is exported"},
+		"a target port":          {manifests, ""},
+		"beside a selector":      {withSelector, ""},
+		"with its own ClusterIP": {pinned, ""},
+		"another port name":      {strings.Replace(pinned, "name: https", "name: tls", 1), "port 443 has no backend"},
+		"a complete directory":   {strings.Replace(withSelector, "selector:", "clusterIP: 10.96.0.2, selector:", 1), "set port: 8443"},
+		"several addresses":      {strings.Replace(manifests, "192.0.2.1", "192.0.2.1, 192.0.2.2", 1), "only the first is exported"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
