@@ -37,6 +37,8 @@ type group struct {
 	//
 	// checkedRevision is the revision whose servers conns were last checked against.
 	checkedRevision Revision
+	// recheckAt is when conns are checked against the same revision once more, or zero.
+	recheckAt time.Time
 	// keepsExpired is set while the pool has too many retired connections to replace another.
 	keepsExpired bool
 	// lastFailed is the server whose connection is being replaced after a failure, or zero.

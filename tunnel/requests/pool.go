@@ -203,7 +203,7 @@ func (p *pool) prepareGroup(b *Backend) *group {
 	g.keepsExpired = len(p.retired) >= maxRetired // so that long streams do not pile up retired connections
 	g.isAffine = b.Affine                         // before retiring, which keeps the connection that session affinity depends on
 
-	p.retireRemovedServers(g, b)
+	p.retireRemovedServers(g, b, now)
 	p.retireWhere(g, func(u *upstream) bool { return !u.isAlive() || g.mayServerBeClosing(u, now, p.idleSince) })
 	return g
 }
@@ -271,6 +271,9 @@ const (
 	// maxRetired suspends expiry while a pool has this many retired connections (group.keepsExpired). Long streams keep
 	// retired connections open, and each counts against the service's limit of connections.
 	maxRetired = maxConns
+	// kubeProxyLag is how much later than the tunnel an exporting cluster's kube-proxy may drop a server. By default it
+	// changes its rules at most once a second. The rest is a margin, kept short because it adds to the preStop sleep that servers need.
+	kubeProxyLag = 3 * time.Second
 
 	// A server may close an idle HTTP/1 connection just as a request is sent on it. mayServerBeClosing avoids that race
 	// with the next two limits.
@@ -330,15 +333,25 @@ func (p *pool) replaceAfterFailure(u *upstream, now time.Time) {
 }
 
 // retireRemovedServers retires the connections to servers that the backend no longer lists. Behind a ClusterIP or a
-// gateway, a connection's server is unknown, so any change of the backend's record may have removed it.
-func (p *pool) retireRemovedServers(g *group, b *Backend) {
-	if g.checkedRevision == b.Revision {
+// gateway, a connection's server is unknown, so any change of the backend's record may have removed it. Its replacement may
+// reach the same server, until kube-proxy has followed. So the check is repeated after kubeProxyLag.
+func (p *pool) retireRemovedServers(g *group, b *Backend, now time.Time) {
+	hasChanged := g.checkedRevision != b.Revision
+	isRecheckDue := !g.recheckAt.IsZero() && !now.Before(g.recheckAt)
+	if !hasChanged && !isRecheckDue {
 		return
 	}
 	g.checkedRevision = b.Revision
+	if isRecheckDue {
+		g.recheckAt = time.Time{}
+	}
+
 	hasHome := g.home.IsValid()
 	if len(g.conns) == 0 && !hasHome {
 		return
+	}
+	if hasChanged {
+		g.recheckAt = now.Add(kubeProxyLag)
 	}
 
 	servers := b.Export.Servers()

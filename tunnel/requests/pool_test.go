@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/httprule"
@@ -82,6 +83,52 @@ func TestPodLeavesEndpoints(t *testing.T) {
 					require.NotSame(t, old, podNamed(t, pods, c.Do(simshop.Request{})))
 				}
 			})
+		})
+	}
+}
+
+// A Pod that has left the endpoints exits after its preStop sleep. It must get no request from then on, even if kube-proxy was
+// slower to drop it than the record. A polling client notices the change late, and needs a sleep of the real lag plus kubeProxyLag.
+func TestPodLeavesClusterIPLate(t *testing.T) {
+	const preStop = 5 * time.Second
+	cases := map[string]struct {
+		lag, pause  time.Duration
+		longStreams int // as many as maxRetired suspend the expiry of connections
+	}{
+		"busy":         {lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond},
+		"polling":      {lag: 1500 * time.Millisecond, pause: 2800 * time.Millisecond},
+		"long streams": {lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond, longStreams: 24},
+	}
+	for name, tc := range cases {
+		t.Run(name, func(t *testing.T) {
+			forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+				s, pods := simulate(t, simshop.Config{ClusterIP: true, KubeProxyLag: tc.lag}, 4, simshop.Server{})
+				time.Sleep(tc.lag)
+				old, leaves := pods[0], time.Now().Add(12*time.Second)
+				time.AfterFunc(time.Until(leaves), old.Leave)
+
+				var clients sync.WaitGroup
+				for i := range 24 { // kube-proxy picks at random, so a few clients might never get the old Pod
+					c := s.NewClient(protocol)
+					clients.Go(func() {
+						time.Sleep(time.Duration(i) * tc.pause / 24)
+						for ends := leaves.Add(2 * preStop); time.Now().Before(ends); time.Sleep(tc.pause) {
+							r := c.Do(simshop.Request{})
+							assert.NoError(t, r.Err)
+							if since := r.Sent.Sub(leaves); since >= preStop && !assert.NotEqual(t, old.Name, r.Pod, "after %s", since) {
+								return
+							}
+						}
+					})
+					if protocol == simshop.GRPC {
+						clients.Go(func() {
+							time.Sleep(time.Until(leaves))
+							atOnce(c, tc.longStreams, simshop.Request{Wait: 2 * preStop})
+						})
+					}
+				}
+				clients.Wait()
+			}, simshop.HTTP1, simshop.GRPC)
 		})
 	}
 }
@@ -215,7 +262,11 @@ func TestWaitingRequestsFollowEndpoints(t *testing.T) {
 			c := s.NewClient(simshop.GRPC)
 			time.AfterFunc(3*time.Second, func() { atOnce(c, 100, simshop.Request{Wait: time.Second}) })
 			require.Equal(t, map[string]int{"east": 300}, atOnce(c, 300, simshop.Request{Wait: time.Second}))
-			require.LessOrEqual(t, trafficOf(s).Calls, uint64(30))
+			maxDials := uint64(30)
+			if clusterIP { // its 12 connections are replaced once more, when kube-proxy has followed
+				maxDials += 12
+			}
+			require.LessOrEqual(t, trafficOf(s).Calls, maxDials)
 		})
 	}
 }

@@ -59,6 +59,8 @@ type Config struct {
 	Layer4 bool
 	// ClusterIP makes the exporters dial that, and list no Pods.
 	ClusterIP bool
+	// KubeProxyLag is how long the ClusterIP takes to follow a change of the endpoints.
+	KubeProxyLag time.Duration
 	// Affine keeps each client on one server.
 	Affine bool
 	// Ejection is the length of the first one. Zero takes the default.
@@ -94,6 +96,7 @@ type Shop struct {
 	hosts      int
 	ready      map[string][]*Pod  // by cluster
 	records    map[string]*record // the same, as west knows it
+	proxied    map[string][]*Pod  // the same, as the cluster's kube-proxy knows it
 	deliveries map[uint64]int     // by the ID of a request
 }
 
@@ -105,6 +108,7 @@ func New(t *testing.T, c Config) *Shop {
 	s := &Shop{
 		Config: c, Network: simnet.New(c.Seed), Metrics: prometheus.NewRegistry(), t: t, ctx: t.Context(), rng: rand.New(rand.NewPCG(c.Seed, 0)),
 		ready: map[string][]*Pod{}, records: map[string]*record{West: {}, East: {}, North: {}}, deliveries: map[uint64]int{},
+		proxied: map[string][]*Pod{},
 	}
 	t.Cleanup(func() {
 		s.running.Wait()
@@ -195,7 +199,7 @@ func (s *Shop) newHost(cluster string) (*simnet.Host, netip.Addr) {
 func (s *Shop) translate(cluster string, to netip.AddrPort) netip.AddrPort {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	ready := s.ready[cluster]
+	ready := s.proxied[cluster]
 	if to.Addr() != clusterIP || len(ready) == 0 {
 		return to
 	}
@@ -211,6 +215,16 @@ func (s *Shop) setReady(p *Pod, isReady bool) {
 		pods = append(pods, p)
 	}
 	s.ready[p.Cluster] = pods
+
+	if s.KubeProxyLag == 0 {
+		s.proxied[p.Cluster] = pods
+	} else {
+		time.AfterFunc(s.KubeProxyLag, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.proxied[p.Cluster] = s.ready[p.Cluster]
+		})
+	}
 	time.AfterFunc(GossipDelay, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
