@@ -91,13 +91,15 @@ func TestPodLeavesEndpoints(t *testing.T) {
 // slower to drop it than the record. A polling client notices the change late, and needs a sleep of the real lag plus kubeProxyLag.
 func TestPodLeavesClusterIPLate(t *testing.T) {
 	const preStop = 5 * time.Second
+	both, onlyGRPC := []simshop.Protocol{simshop.HTTP1, simshop.GRPC}, []simshop.Protocol{simshop.GRPC}
 	cases := map[string]struct {
+		protocols   []simshop.Protocol
 		lag, pause  time.Duration
 		longStreams int // as many as maxRetired suspend the expiry of connections
 	}{
-		"busy":         {lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond},
-		"polling":      {lag: 1500 * time.Millisecond, pause: 2800 * time.Millisecond},
-		"long streams": {lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond, longStreams: 24},
+		"busy":         {protocols: both, lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond},
+		"polling":      {protocols: both, lag: 1500 * time.Millisecond, pause: 2800 * time.Millisecond},
+		"long streams": {protocols: onlyGRPC, lag: 2500 * time.Millisecond, pause: 300 * time.Millisecond, longStreams: 24},
 	}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -115,12 +117,12 @@ func TestPodLeavesClusterIPLate(t *testing.T) {
 						for ends := leaves.Add(2 * preStop); time.Now().Before(ends); time.Sleep(tc.pause) {
 							r := c.Do(simshop.Request{})
 							assert.NoError(t, r.Err)
-							if since := r.Sent.Sub(leaves); since >= preStop && !assert.NotEqual(t, old.Name, r.Pod, "after %s", since) {
-								return
+							if since := r.Sent.Sub(leaves); since >= preStop {
+								assert.NotEqual(t, old.Name, r.Pod, "after %s", since)
 							}
 						}
 					})
-					if protocol == simshop.GRPC {
+					if tc.longStreams > 0 {
 						clients.Go(func() {
 							time.Sleep(time.Until(leaves))
 							atOnce(c, tc.longStreams, simshop.Request{Wait: 2 * preStop})
@@ -128,7 +130,7 @@ func TestPodLeavesClusterIPLate(t *testing.T) {
 					}
 				}
 				clients.Wait()
-			}, simshop.HTTP1, simshop.GRPC)
+			}, tc.protocols...)
 		})
 	}
 }
