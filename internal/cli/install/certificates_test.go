@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/catest"
 )
 
@@ -32,6 +33,42 @@ func TestExpiredCertificates(t *testing.T) {
 		require.Equal(t, want, got)
 	}
 	require.Greater(t, secretTimeout, 2*time.Minute, "a kubelet's round and its cache")
+}
+
+// TestRevokedCertificates: connect waits as long to readmit west, whether or not that knows of its revocation.
+func TestRevokedCertificates(t *testing.T) {
+	revoked := []string{"west issuedBefore=2026-01-31T12:00:00Z"}
+	both := []api.Cluster{{Name: "west", AgeSeconds: new(int64(1))}, {Name: "east", AgeSeconds: new(int64(1))}}
+	connected, cutOff := api.Status{Ready: true, Clusters: both}, api.Status{Ready: true}
+	type contexts map[string]api.Status
+	for name, tt := range map[string]struct {
+		contexts contexts
+		secrets  string
+		want     time.Duration
+	}{
+		"upgrade":             {contexts{"west": connected, "east": connected}, "new", peersTimeout},
+		"upgrade of one":      {contexts{"west": connected}, "new", peersTimeout},
+		"firewall":            {contexts{"west": cutOff, "east": cutOff}, "new", peersTimeout},
+		"just revoked":        {contexts{"west": connected, "east": {Ready: true, Clusters: both, Revoked: revoked}}, "new", secretTimeout},
+		"only east knows":     {contexts{"west": cutOff, "east": {Revoked: revoked}}, "new", secretTimeout},
+		"new invitation":      {contexts{"west": cutOff}, "new", secretTimeout},
+		"no new certificates": {contexts{"west": cutOff, "east": {Revoked: revoked}}, "", peersTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &fleet{}
+			for name, status := range tt.contexts {
+				c, _ := fakeCluster(t, name)
+				c.installed, c.secrets = true, []byte(tt.secrets)
+				other := map[string]string{"west": "east", "east": "west"}[name]
+				c.peers = map[string]member{other: {Address: other + ".example.net:7946"}}
+				c.learnStatus(&status)
+				f.clusters = append(f.clusters, c)
+			}
+
+			got, _ := f.peersLimit()
+			require.Equal(t, tt.want, got)
+		})
+	}
 }
 
 // TestConnectDuringRotation: connect neither starts a rotation of the CA, nor undoes or skips one of its steps.

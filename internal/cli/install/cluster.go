@@ -31,6 +31,7 @@ type cluster struct {
 	caPEM         []byte    // the root CAs that its watchers trust
 	certPEM       []byte    // its watchers' certificate
 	expired       bool      // its certificates have expired
+	hasRevocation bool      // its watchers know of a revocation, in any cluster
 	hasTunnelCert bool      // its tunnel has a certificate
 	seesPeers     bool      // its watchers receive heartbeats from a remote cluster
 	unreachable   bool      // remote clusters have failed to connect to it

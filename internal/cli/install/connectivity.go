@@ -78,7 +78,7 @@ func (c *cluster) acceptedPeerNames() []string {
 func (f *fleet) peersLimit() (limit time.Duration, reason string) {
 	limit = peersTimeout
 	for _, c := range f.clusters {
-		if c.expired && len(c.secrets) > 0 && secretTimeout > limit {
+		if len(c.secrets) > 0 && f.mayNeedNewCertificates(c) && secretTimeout > limit {
 			limit, reason = secretTimeout, " (new certificates reach Pods within two minutes)"
 		}
 		if left := time.Until(c.warmsUpUntil).Round(time.Minute); left > limit {
@@ -86,6 +86,13 @@ func (f *fleet) peersLimit() (limit time.Duration, reason string) {
 		}
 	}
 	return limit, reason
+}
+
+// mayNeedNewCertificates reports whether heartbeats may resume only once the kubelets have brought new certificates to running Pods.
+func (f *fleet) mayNeedNewCertificates(c *cluster) bool {
+	// A cluster is usually cut off before it learns of its own revocation, and without another context nobody else can be asked.
+	isCutOff := c.installed && len(c.peers) > 0 && !c.seesPeers
+	return c.expired || c.hasRevocation || isCutOff && len(f.clusters) == 1
 }
 
 // testConnectivity returns a step in which a Pod in each cluster sends a request to a service in each other cluster.

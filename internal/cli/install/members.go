@@ -225,11 +225,19 @@ func (f *fleet) refreshPeers(ctx context.Context, c *cluster) error {
 		return nil
 	}
 	s, err := c.status(ctx)
-	if err != nil || !s.Ready || len(s.Clusters) < 2 { // it may be partitioned
+	if err != nil {
 		return ctx.Err()
 	}
-	c.learnPeers(&s)
+	c.learnStatus(&s)
 	return nil
+}
+
+// learnStatus updates the observed state from a local watcher's status.
+func (c *cluster) learnStatus(s *api.Status) {
+	c.hasRevocation = len(s.Revoked) > 0
+	if s.Ready && len(s.Clusters) >= 2 { // otherwise it may be partitioned
+		c.learnPeers(s)
+	}
 }
 
 // learnPeers updates the peers from a local watcher's status.
