@@ -58,7 +58,8 @@ func TestRevokedCertificates(t *testing.T) {
 			f := &fleet{}
 			for name, status := range tt.contexts {
 				c, _ := fakeCluster(t, name)
-				c.installed, c.secrets = true, []byte(tt.secrets)
+				c.installed = true
+				c.secrets = []byte(tt.secrets)
 				other := map[string]string{"west": "east", "east": "west"}[name]
 				c.peers = map[string]member{other: {Address: other + ".example.net:7946"}}
 				c.learnStatus(&status)

@@ -92,7 +92,8 @@ func (f *fleet) peersLimit() (limit time.Duration, reason string) {
 func (f *fleet) mayNeedNewCertificates(c *cluster) bool {
 	// A cluster is usually cut off before it learns of its own revocation, and without another context nobody else can be asked.
 	isCutOff := c.installed && len(c.peers) > 0 && !c.seesPeers
-	return c.expired || c.hasRevocation || isCutOff && len(f.clusters) == 1
+	mayMissRevocation := isCutOff && len(f.clusters) == 1
+	return c.expired || c.hasRevocation || mayMissRevocation
 }
 
 // testConnectivity returns a step in which a Pod in each cluster sends a request to a service in each other cluster.
