@@ -90,7 +90,7 @@ func (f *fleet) peersLimit() (limit time.Duration, reason string) {
 
 // mayNeedNewCertificates reports whether heartbeats may resume only once the kubelets have brought new certificates to running Pods.
 func (f *fleet) mayNeedNewCertificates(c *cluster) bool {
-	// A cluster is usually cut off before it learns of its own revocation, and without another context nobody else can be asked.
+	// A cluster can be cut off before it receives its own revocation. With a single context, connect has no other watcher to query.
 	isCutOff := c.installed && len(c.peers) > 0 && !c.seesPeers
 	mayMissRevocation := isCutOff && len(f.clusters) == 1
 	return c.expired || c.hasRevocation || mayMissRevocation
