@@ -72,6 +72,18 @@ func TestRevokedCertificates(t *testing.T) {
 	}
 }
 
+// TestFirstCertificates: an invited cluster's first Pods start with their certificates, so connect need not wait for the kubelets.
+func TestFirstCertificates(t *testing.T) {
+	c, _ := fakeCluster(t, "west")
+	c.installed = false
+	c.secrets = []byte("new")
+	c.peers = map[string]member{"east": {Address: "east.example.net:7946"}}
+	f := &fleet{clusters: []*cluster{c}}
+
+	got, _ := f.peersLimit()
+	require.Equal(t, peersTimeout, got)
+}
+
 // TestConnectDuringRotation: connect neither starts a rotation of the CA, nor undoes or skips one of its steps.
 func TestConnectDuringRotation(t *testing.T) {
 	old, next := catest.New(t, "prod"), catest.New(t, "prod")
