@@ -21,9 +21,10 @@ func (c recordsConfigMap) LoadParts(context.Context) (map[string][]byte, error) 
 }
 
 // TestStoredRecords restores the archive of a watcher in west. The records of east have the placeholders of c04442a2 for narrow
-// client rules, tunnelled services and drained endpoints. 335541a has signed those of north.
+// client rules, tunnelled services and drained endpoints. 335541a has signed those of north. The records of 4da71871 have no
+// placeholders, and also have audit mode and a failover delay.
 func TestStoredRecords(t *testing.T) {
-	fixture.Each(t, []string{"c04442a2"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
 		var archive recordsConfigMap
 		f.Decode("isthmus-records.yaml", &archive)
 

@@ -39,7 +39,7 @@ import (
 // TestStoredState opens the state directory of east, and the ConfigMap isthmus-epoch of west. Those of 335541a have no access state.
 func TestStoredState(t *testing.T) {
 	const afterInvitation = 48 * time.Hour // partner has joined with one that was valid for a day
-	commits := []string{"335541a", "c04442a2"}
+	commits := []string{"335541a", "c04442a2", "4da71871"}
 
 	t.Run("directory", func(t *testing.T) {
 		fixture.Each(t, commits, func(t *testing.T, f fixture.Fixture) {
@@ -124,7 +124,7 @@ func readState(t *testing.T, f fixture.Fixture, cluster string, source stateSour
 
 // TestStoredManifests starts a watcher whose manifests are all invalid, so its services come from the backups in the state directory.
 func TestStoredManifests(t *testing.T) {
-	for _, commit := range []string{"335541a", "c04442a2"} {
+	for _, commit := range []string{"335541a", "c04442a2", "4da71871"} {
 		t.Run(commit, func(t *testing.T) {
 			testStoredManifests(t, fixture.Copy(t, commit)) // the watch of a directory needs the real clock
 		})
@@ -159,7 +159,7 @@ func testStoredManifests(t *testing.T, f fixture.Fixture) {
 // Those of 335541a forward to gateways. Those of aef98fb5 forward to the tunnel without a selector, and no reservation has the
 // target ports of the Services in shop. Two of these ports have the same hash, and a new assignment would swap them.
 func TestStoredVirtualIPs(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
 		objects := decodeList(t, f, "virtual-ips.yaml")
 		v := &virtualServices{ips: restoreVirtualIPs(t, f), namespace: "isthmus", imports: &failover.Controller{}}
 		v.source = withNamespaces{runSource(t, slices.Concat(objects, decodeList(t, f, "tunnel.yaml"))...)}

@@ -22,8 +22,9 @@ func TestStoredCA(t *testing.T) {
 	roles := map[string][]trust.Role{
 		"335541a":  {trust.Watcher, trust.Agent},
 		"c04442a2": {trust.Watcher, trust.Tunnel, trust.Agent},
+		"4da71871": {trust.Watcher, trust.Tunnel, trust.Agent},
 	}
-	fixture.Each(t, []string{"335541a", "c04442a2"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
 		dir := Dir(f.Dir)
 		clusterset, err := dir.Clusterset()
 		require.NoError(t, err)

@@ -14,9 +14,9 @@ import (
 )
 
 // TestStoredSnapshot restores the snapshots of an agent in west. That of 335541a has no access state, import rules as JSON,
-// features or tenures. That of c04442a2 has the placeholders of that build in the records of east.
+// features or tenures. That of c04442a2 has the placeholders of that build in the records of east, and that of 4da71871 has none.
 func TestStoredSnapshot(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
 		table, identity := discovery.NewTable(), f.Identity("west-agent")
 		s, err := New(Config{Watchers: []string{"unused:7946"}, Identity: identity, Table: table, SnapshotDir: f.Dir})
 		require.NoError(t, err)
@@ -41,7 +41,7 @@ func TestStoredSnapshot(t *testing.T) {
 		// A cluster that has east's uid, but another instance, is a twin only if the stored records name their instance.
 		head := s.store.Head("east")
 		other := discovery.Incarnation{UID: head.Uid, Instance: "other"}
-		namesInstance := f.Commit == "c04442a2"
+		namesInstance := f.Commit != "335541a" && f.Commit != "aef98fb5"
 		require.Equal(t, namesInstance, table.IncarnationOf("east").Contradicts(other))
 		require.Equal(t, !namesInstance, store.ClusterID{UID: other.UID, Instance: other.Instance}.Owns(head))
 		require.Equal(t, !namesInstance, store.SameCluster(head.Head, &wire.Head{Uid: other.UID, Instance: other.Instance, Tenure: 1}))

@@ -24,7 +24,7 @@ func TestStoredForwarding(t *testing.T) {
 	// After a change of the zone, only its marker and its options identify the block.
 	for _, zone := range []string{"global", "global.example.com"} {
 		t.Run(zone, func(t *testing.T) {
-			fixture.Each(t, []string{"335541a", "c04442a2"}, func(t *testing.T, f fixture.Fixture) {
+			fixture.Each(t, []string{"335541a", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
 				var configMap corev1.ConfigMap
 				var deployment appsv1.Deployment
 				f.Decode("coredns-configmap.yaml", &configMap)
