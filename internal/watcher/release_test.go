@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -71,6 +72,19 @@ func TestSentForRelease(t *testing.T) {
 			return m.GetGatewayStates() != nil && !m.GetGatewayStates().GetPreliminary()
 		}
 		require.True(t, firstStreamed(t, west.gossip, isFinal).GetGatewayStates().GetHasVerdicts())
+	})
+
+	t.Run("ends_waits in a verdict", func(t *testing.T) {
+		east := live(t, "east", "")
+		east.write(east.base + east.gossiping(west.gossip))
+		hasVerdict := func(c *wire.ClusterGateways) bool { return c.GetVerdict() != nil }
+
+		m := firstStreamed(t, east.gossip, func(m *wire.StreamMessage) bool {
+			return slices.ContainsFunc(m.GetGatewayStates().GetClusters(), hasVerdict)
+		})
+		for _, c := range m.GetGatewayStates().GetClusters() {
+			require.True(t, c.GetVerdict().GetEndsWaits(), c.GetCluster())
+		}
 	})
 
 	t.Run("batches in an agent's request", func(t *testing.T) {

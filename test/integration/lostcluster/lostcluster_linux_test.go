@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
@@ -84,6 +85,15 @@ func (s sites) shell(script string) {
 	cluster.Exec(s, "sh", "-ec", script)
 }
 
+// connect creates east's network until the test ends, and starts its server.
+func (s sites) connect() {
+	s.shell(network)
+	s.Cleanup(func() { s.shell("ip link delete west0; ip netns delete east") })
+
+	server := s.write("haproxy.cfg", "frontend web\n mode http\n timeout client 5s\n bind :80\n http-request return status 200\n")
+	s.start("server", "ip", "netns", "exec", "east", "haproxy", "-n", "100", "-db", "-f", server)
+}
+
 // drop replaces east's firewall with one that drops the matching packets.
 func (s sites) drop(matches ...string) {
 	rules := "flush chain ip firewall input"
@@ -155,9 +165,7 @@ func TestSharedNetwork(t *testing.T) {
 	authority := cluster.NewCA(t, "test")
 
 	s := sites{t, t.TempDir()}
-	s.shell(network)
-	server := s.write("haproxy.cfg", "frontend web\n mode http\n timeout client 5s\n bind :80\n http-request return status 200\n")
-	s.start("server", "ip", "netns", "exec", "east", "haproxy", "-n", "100", "-db", "-f", server)
+	s.connect()
 	westConfig, eastConfig := s.configure(authority, "west", westWatcher, 1), s.configure(authority, "east", eastWatcher, 0)
 	s.start("east", "ip", "netns", "exec", "east", previous, "watch", "-c", eastConfig)
 	west := s.start("west", current, "watch", "-c", westConfig)
@@ -203,4 +211,37 @@ func TestSharedNetwork(t *testing.T) {
 	s.drop()
 	s.awaitAnswer(currentAgent, "balanced", eastGateway)
 	s.requireServedByEast()
+}
+
+// TestFailoverDelayInRollout: while the watchers are upgraded and the agents are not, a failed primary keeps its clients for the delay.
+func TestFailoverDelayInRollout(t *testing.T) {
+	if noNamespace != "" {
+		need.Missing(t, noNamespace)
+	}
+	current, previous := cluster.Binary(t), cluster.Previous(t).Binary()
+	authority := cluster.NewCA(t, "test")
+
+	s := sites{t, t.TempDir()}
+	s.connect()
+	westConfig, eastConfig := s.configure(authority, "west", westWatcher, 1), s.configure(authority, "east", eastWatcher, 0)
+	setDelay := func(delay string) {
+		withDelay := strings.Replace(manifest, "annotations: {", "annotations: {isthmus.dev/failover-delay: "+delay+", ", 1)
+		s.write("east/writer.yaml", withDelay, "writer", 0, "LoadBalancer", 8080)
+		s.write("west/writer.yaml", withDelay, "writer", 1, "LoadBalancer", 8080)
+	}
+	setDelay("5m")
+	s.start("east", "ip", "netns", "exec", "east", current, "watch", "-c", eastConfig)
+	s.start("west", current, "watch", "-c", westConfig)
+	s.start("previous agent", previous, "dns", "-conf", s.write("Corefile", corefile, previousAgent, s.dir))
+	s.awaitAnswer(previousAgent, "writer", eastGateway)
+	s.awaitAnswer(previousAgent, "balanced", eastGateway)
+
+	t.Log("east is lost, and only the service without a delay moves")
+	s.drop("iif east0")
+	s.awaitAnswer(previousAgent, "balanced", westService)
+	require.Never(t, func() bool { return resolve(previousAgent, "writer") == westService }, 3*time.Second, 50*time.Millisecond)
+
+	t.Log("the owner shortens the delay at the standby")
+	setDelay("1s")
+	s.awaitAnswer(previousAgent, "writer", westService)
 }
