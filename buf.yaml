@@ -14,11 +14,5 @@ lint:
     - RPC_RESPONSE_STANDARD_NAME
     - SERVICE_SUFFIX
 breaking:
-  # The strictest set: other programs may have the generated Go code or the JSON names, too.
-  use: [FILE]
-  ignore_only:
-    # These Go packages are no API, so they may move.
-    FILE_SAME_GO_PACKAGE:
-      - gossip/wire/wire.proto
-      - tunnel/wire/tunnel.proto
-      - tunnel/relay/wire/relay.proto
+  # The generated Go packages are no API. A field may go if its number and its name are reserved.
+  use: [WIRE_JSON]

@@ -344,12 +344,13 @@ func TestLinksResolve(t *testing.T) {
 	}
 }
 
-// releasedLinks are in the messages, the chart and the alerts of c04442a2, which is still running when the manual has changed.
+// releasedLinks are in the messages, the chart and the alerts of the previous release, which still runs when the manual has changed.
 var releasedLinks = `
-	deploy/README.md docs/backup.md#replace-a-lost-ca docs/certificates.md#rotate-the-root-ca
-	docs/failover.md#clients-with-a-nodes-address docs/failover.md#with-helm-or-git docs/gateways.md#add-the-tunnel
-	docs/operation-reference.md docs/outages.md#dead-nodes docs/platforms.md docs/private-clusters.md#connect-ipv4-and-ipv6-clusters
-	docs/published-hosts.md docs/recipes.md docs/replace-and-restore.md docs/security.md docs/stateful-services.md docs/troubleshooting.md
+	deploy/README.md docs/access-control.md docs/annotations.md docs/backup.md#replace-a-lost-ca docs/certificates.md#rotate-the-root-ca
+	docs/failover.md#clients-with-a-nodes-address docs/failover.md#with-helm-or-git docs/gateways.md#add-the-tunnel docs/http-api.md
+	docs/operation.md docs/operation-reference.md docs/outages.md#dead-nodes docs/platforms.md
+	docs/private-clusters.md#connect-ipv4-and-ipv6-clusters docs/published-hosts.md docs/recipes.md docs/replace-and-restore.md
+	docs/routed-services.md docs/routing-reference.md docs/security.md docs/stateful-services.md docs/troubleshooting.md
 	docs/watcher.yaml.md#virtual-ips docs/without-kubernetes.md
 ` + regexp.MustCompile(`\w+`).ReplaceAllString(releasedRunbooks, "docs/troubleshooting.md#isthmus$0")
 
@@ -362,14 +363,16 @@ const releasedRunbooks = `
 // quotedHeading is a heading that a message tells the reader to look for.
 type quotedHeading struct{ page, heading string }
 
-// releasedHeadings are those that c04442a2 quotes.
+// releasedHeadings are those that the previous release quotes.
 var releasedHeadings = []quotedHeading{
 	{"deploy/README.md", "Configure DNS forwarding"},
 	{"deploy/README.md", "Remove DNS forwarding"},
 	{"docs/certificates.md", "Rotate the root CA"},
+	{"docs/operation.md", "Availability"},
 	{"docs/operation-reference.md", "Limits"},
 	{"docs/published-hosts.md", "Limits"},
 	{"docs/replace-and-restore.md", "Replace a cluster"},
+	{"docs/security.md", "Read access for teams"},
 	{"docs/security.md", "Revoke certificates"},
 }
 

@@ -46,12 +46,11 @@ func TestStrictSettings(t *testing.T) {
 		{"Argo CD with a setting off", byTemplate("--set " + all + ",security.closeDenied=false"), keepsConnections},
 
 		// These change one release, in order. Flux installs as Helm does.
-		{"helm install", byHelm(server, chart, "install --create-namespace"), nil},
-		{"helm upgrade", byHelm(server, chart, "upgrade"), nil},
-		{"helm upgrade to gateways", byHelm(server, chart, "upgrade --set expose=nodePort"), noTunnel},
-		{"helm upgrade with a setting off", byHelm(server, chart, "upgrade --set security.closeDenied=false"), keepsConnections},
-		{"helm upgrade that reuses it", byHelm(server, chart, "upgrade --reset-then-reuse-values"), keepsConnections},
-		{"helm upgrade of an old release that has them off", afterLaxRelease(server), nil},
+		{"helm install", byHelm(server, "install --create-namespace"), nil},
+		{"helm upgrade", byHelm(server, "upgrade"), nil},
+		{"helm upgrade to gateways", byHelm(server, "upgrade --set expose=nodePort"), noTunnel},
+		{"helm upgrade with a setting off", byHelm(server, "upgrade --set security.closeDenied=false"), keepsConnections},
+		{"helm upgrade that reuses it", byHelm(server, "upgrade --reset-then-reuse-values"), keepsConnections},
 
 		{"overlays/cluster", byOverlay("cluster"), nil},
 		{"overlays/istio, which uses Istio's gateway", byOverlay("istio"), noTunnel},
@@ -76,9 +75,6 @@ func TestStrictSettings(t *testing.T) {
 	}
 }
 
-const laxSecurity = "security.requireTunnel=false,security.isolateNamespaces=false,security.checkLocalClients=false," +
-	"security.closeDenied=false,security.restrictReports=false,security.restrictWatcherReports=false"
-
 func byConnect(kubeconfig string, flags ...string) func(*testing.T) string {
 	return func(t *testing.T) string {
 		dir := t.TempDir()
@@ -99,7 +95,7 @@ func byTemplate(flags string) func(*testing.T) string {
 	}
 }
 
-func byHelm(c *kubetest.Cluster, chart, command string) func(*testing.T) string {
+func byHelm(c *kubetest.Cluster, command string) func(*testing.T) string {
 	return func(t *testing.T) string {
 		args := append(strings.Fields(command), "isthmus", chart, unvalidated, "--set", "clusterset=prod,cluster=west")
 		out, err := run(tool(t, "helm"), append(args, "--namespace", "isthmus", "--kubeconfig", adminKubeconfig(t, c))...)
@@ -111,15 +107,6 @@ func byHelm(c *kubetest.Cluster, chart, command string) func(*testing.T) string 
 		files, err := c.Client().CoreV1().ConfigMaps("isthmus").Get(t.Context(), name, metav1.GetOptions{})
 		require.NoError(t, err)
 		return files.Data["watcher.yaml"]
-	}
-}
-
-// afterLaxRelease upgrades from the previous chart, which keeps the settings off once they are.
-func afterLaxRelease(c *kubetest.Cluster) func(*testing.T) string {
-	return func(t *testing.T) string {
-		byHelm(c, releaseDeployDir(t), "upgrade --reset-values --set "+laxSecurity)(t)
-		require.NotContains(t, byHelm(c, releaseDeployDir(t), "upgrade --reset-values")(t), "security")
-		return byHelm(c, chart, "upgrade --reset-then-reuse-values")(t)
 	}
 }
 

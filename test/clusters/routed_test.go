@@ -31,7 +31,7 @@ func TestRoutedServices(t *testing.T) {
 	previous := *s.operator
 	previous.program = testcluster.Previous(t).Binary()
 	previous.run(t, "connect --context west --context east --image "+s.load(t, "rig.local/isthmus:previous", previous.program))
-	s.connect(t, "--context west", shortGrace+"\nsecurity: {restrictWatcherReports: true}")
+	s.connect(t, "--context west", shortGrace)
 
 	t.Run("Enable", s.testEnable)
 	t.Run("BugReport", s.testBugReport)

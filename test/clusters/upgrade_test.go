@@ -10,10 +10,6 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
-// strictSettings are those that these clusters have by default, and the previous release only if watcher.yaml says so.
-const strictSettings = "isolateNamespaces: true, checkLocalClients: true, closeDenied: true, " +
-	"restrictReports: true, restrictWatcherReports: true, "
-
 // installPreviousRelease applies the previous release's own manifests over the installation in all clusters.
 func installPreviousRelease(t *testing.T, f *fleet) {
 	t.Helper()
@@ -32,8 +28,7 @@ func installPreviousRelease(t *testing.T, f *fleet) {
 	for _, c := range f.clusters {
 		settings, err := os.ReadFile(filepath.Join(f.dir, "deploy", "overlays", c.name, "watcher.yaml"))
 		require.NoError(t, err)
-		strict := replace(t, string(settings), "security: {", "security: {"+strictSettings)
-		require.NoError(t, os.WriteFile(filepath.Join(overlay, "watcher.yaml"), []byte(strict), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(overlay, "watcher.yaml"), settings, 0o600))
 		c.kubectl(t, "apply -k "+overlay)
 	}
 	f.awaitRollout(t)

@@ -75,17 +75,13 @@ func TestRollback(t *testing.T) {
 	}
 
 	west.set("nodePort", "expose") // as in clusters that had gateways before
-	strict := map[string]any{
-		requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
-		restrictReports: true, restrictWatcher: true,
-	}
-	west.chosen[security] = strict // as in clusters that the previous release has installed
 	west.chosen[partnersKey] = map[string]any{"partner": []any{"shop"}}
 	rollBack()
 	text, err := os.ReadFile(manifests)
 	require.NoError(t, err)
 	old := watcherConfig(t, text)
-	require.Contains(t, string(text), "closeDenied: true", "the strict settings stay")
+	require.True(t, old.Security.CloseDenied, "the strict settings stay")
+	require.True(t, storedIn(t, manifests).hasTunnel())
 	require.Equal(t, []string{"shop"}, old.Import.Rules[0].Namespaces, "the partner stays restricted")
 	require.Contains(t, string(text), "isthmus-pod-identity")
 
@@ -95,20 +91,12 @@ func TestRollback(t *testing.T) {
 	require.Equal(t, false, storedIn(t, manifests).values[podIdentity], "the next upgrade must not grant it")
 	require.Equal(t, false, storedIn(t, manifests).values["importServices"])
 
-	delete(west.chosen, security)
-	west.values[security] = strict // the changelog's step for newer clusters
-	rollBack()
-	text, err = os.ReadFile(manifests)
-	require.NoError(t, err)
-	require.Contains(t, string(text), "closeDenied: true")
-	delete(west.values, security)
-
 	west.choose(tunnel, "expose")
 	rollBack()
 }
 
 // storedIn returns the state among the manifests of a dry run.
-func storedIn(t *testing.T, file string) (s stored) {
+func storedIn(t *testing.T, file string) *stored {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -118,6 +106,7 @@ func storedIn(t *testing.T, file string) (s stored) {
 	require.NotEqual(t, -1, i)
 	data, _, err := unstructured.NestedStringMap(objects[i].Object, "data")
 	require.NoError(t, err)
+	s := &stored{}
 	require.NoError(t, s.read(data))
 	return s
 }

@@ -114,16 +114,12 @@ func (l list) types(tree string) error {
 	}
 
 	const api = "internal/status/api"
-	answer := "routing/answer"
-	if packages[answer] == nil {
-		answer = "discovery/answer" // in c04442a2
-	}
 	for _, root := range []struct{ kind, tag, in, name string }{
 		{"watcher.yaml", "yaml", "internal/config", "Config"},
 		{"/api/v1/status", "json", api, "Status"},
 		{"/api/v1/services", "json", api, "Services"},
 		{"/api/v1/gateways", "json", api, "Checks"},
-		{"/api/v1/explain", "json", answer, "Explanation"},
+		{"/api/v1/explain", "json", "routing/answer", "Explanation"},
 		{"/api/v1/calls", "json", api, "Calls"},
 		{"/api/v1/topology", "json", api, "Topology"},
 		{"/api/v1/hosts", "json", api, "Hosts"},

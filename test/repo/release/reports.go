@@ -23,7 +23,6 @@ var outputs = map[string]string{
 	"cmd/isthmus.hostReport":         "failover check HOST",
 	"cmd/isthmus.nameServerReport":   "failover check HOST nameServers[]",
 	"tunnel/accesslog.line":          "access log",
-	"internal/tunnel/accesslog.line": "access log", // in c04442a2
 }
 
 // output adds the fields of a type if it is one of the outputs.

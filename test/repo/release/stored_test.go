@@ -40,10 +40,6 @@ subjects: [{kind: ServiceAccount, name: admin, namespace: default}]`)
 				return out
 			}
 			invite := func(binary, name string) []byte {
-				if binary == released {
-					return run(binary, "invite", name)
-				}
-
 				// A dry run has installed nothing in which the restriction could be applied, so the exit code is 1.
 				cmd := exec.Command(binary, "invite", name, "--namespaces", "shop", "--allow-all-exports")
 				cmd.Env = append(os.Environ(), "KUBECONFIG="+kubeconfig, "XDG_CONFIG_HOME="+dir)
