@@ -95,7 +95,7 @@ func sizeOfService(s *discovery.Service) int {
 	n += ofFlags(s.ProxyHeader == discovery.ProxyNoTLVs, s.OwnPods, s.ManualEndpoints, s.PerRequest, s.NoDirect)
 	n += ofImported(s.Imported) + ofPods(s.Pods)
 	if len(s.Clients) > 0 {
-		n += 27 + 2*sizeOfStrings(s.Clients...) // the encoding has them in two lists, with their flags
+		n += 27 + sizeOfStrings(s.Clients...) + len(s.Clients) // with their flags, and a second byte for each tag
 	}
 	if s.Failover != nil {
 		n += 25 // this includes WaitUntil, which is set later

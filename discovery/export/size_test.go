@@ -135,3 +135,27 @@ func TestRecordLimitExceeded(t *testing.T) {
 	require.Equal(t, export.ReasonBeyondBounds, got.Reason)
 	require.Contains(t, strings.Join(finding.Texts(got.Problems), "; "), "remove some aliases or ports")
 }
+
+// TestMostClientRules: a Service with the most client rules is exported while its record fits, and no exported record is too large.
+func TestMostClientRules(t *testing.T) {
+	const usable = 15 << 10 // of the record's 16 KiB, the rest of which is for the other fields and the estimate's margin
+
+	for length := 1; length <= 150; length++ {
+		var rules []string
+		for i := range discovery.MaxClients {
+			rules = append(rules, fmt.Sprintf("west/%s%02d/%s", strings.Repeat("n", 40), i, strings.Repeat("a", length)))
+		}
+		annotation := strings.Join(rules, ", ")
+
+		got := export.Build(export.Input{Service: service(annotate(export.AnnotationGateway, "tunnel", export.AnnotationClients, annotation))})
+		if got.Service == nil {
+			require.Greater(t, len(annotation), usable, got.Reason)
+			continue
+		}
+
+		require.Len(t, got.Service.Clients, discovery.MaxClients)
+		encoded, err := part.EncodeService(got.Service)
+		require.NoError(t, err)
+		require.LessOrEqual(t, len(encoded), part.MaxRecord, "service accounts of %d bytes", length)
+	}
+}
