@@ -76,30 +76,3 @@ func TestClientsDoNotReturnToAnExportThatTheyHaveLeft(t *testing.T) {
 		})
 	}
 }
-
-// TestUpgradeDuringOutage: the earlier watcher is one of c04442a2.
-func TestUpgradeDuringOutage(t *testing.T) {
-	earlier := &ClusterVerdict{IgnoresDelays: true, Endpoints: Down}
-
-	v := &ClusterVerdict{Endpoints: Undecided}
-	v.Inherit(earlier)
-	require.True(t, v.IgnoresDelays, "no watcher would end a wait for the inherited failure")
-
-	v = &ClusterVerdict{
-		Waits: map[string]Wait{"dead": {Until: 9, IsSinceStart: true}, "dying": {Until: 9}},
-		Held:  map[string]bool{"dead": true, "dying": true},
-	}
-	v.Inherit(earlier)
-	require.False(t, v.IgnoresDelays)
-	require.Equal(t, map[string]Wait{"dead": {State: Over, IsSinceStart: true}, "dying": {Until: 9}}, v.Waits)
-	require.Equal(t, map[string]bool{"dying": true}, v.Held)
-
-	v = &ClusterVerdict{IgnoresDelays: true}
-	v.Inherit(earlier)
-	require.True(t, v.IgnoresDelays, "the same watcher")
-
-	v = &ClusterVerdict{IsFirstRound: true, Waits: map[string]Wait{"dead": {Until: 9, IsSinceStart: true}}}
-	v.Inherit(&ClusterVerdict{})
-	require.False(t, v.IgnoresDelays)
-	require.Equal(t, Running, v.Waits["dead"].State)
-}

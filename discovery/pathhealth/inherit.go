@@ -106,16 +106,6 @@ func (v *ClusterVerdict) Inherit(earlier *ClusterVerdict) {
 // inheritWaits keeps clients from returning to a dead export that they have left, and lets them leave one that only an inherited
 // failure shows. isInheriting reports that there may be such a failure.
 func (v *ClusterVerdict) inheritWaits(earlier *ClusterVerdict, isInheriting bool) {
-	if earlier.IgnoresDelays { // clients have left, without any wait, whatever was down under that watcher
-		v.IgnoresDelays = v.IgnoresDelays || isInheriting
-		for service, wait := range v.Waits {
-			if wait.IsSinceStart {
-				v.Waits[service] = Wait{State: Over, IsSinceStart: true}
-				delete(v.Held, service)
-			}
-		}
-	}
-
 	for service, before := range earlier.Waits {
 		wait, isKnown := v.Waits[service]
 		haveLeft := before.State != Running && !before.WasHeld && !earlier.Held[service]

@@ -91,8 +91,6 @@ type ClusterVerdict struct {
 	Held map[string]bool
 	// Waits has the failed exports of services with a failover delay, by the same names.
 	Waits map[string]Wait
-	// IgnoresDelays reports that the watcher never ends a wait, so that none may begin. That is so in c04442a2.
-	IgnoresDelays bool
 
 	// Suspects are the ports that have failed their first checks, but too few to be down.
 	Suspects map[Port]bool
@@ -129,5 +127,5 @@ func (v *ClusterVerdict) Equal(o *ClusterVerdict) bool {
 		v.IsPartial == o.IsPartial && v.IsFirstRound == o.IsFirstRound &&
 		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited) &&
 		maps.Equal(v.DownOnlyFor, o.DownOnlyFor) && maps.Equal(v.Held, o.Held) && maps.Equal(v.Waits, o.Waits) &&
-		v.IgnoresDelays == o.IgnoresDelays && maps.Equal(v.Suspects, o.Suspects)
+		maps.Equal(v.Suspects, o.Suspects)
 }

@@ -151,7 +151,6 @@ func TestEqual(t *testing.T) {
 			{Inherited: httpsOnly},
 			{Held: map[string]bool{"db.shop": true}},
 			{Waits: map[string]Wait{"db.shop": {}}},
-			{IgnoresDelays: true},
 			{Suspects: httpsOnly},
 		}
 	}

@@ -1111,7 +1111,7 @@ func (x *Host) GetHasReadyBackend() bool {
 	return false
 }
 
-// Sightings is a discovery.SightingReport, the item "o".
+// Sightings is a sighting.Report, the item "o".
 type Sightings struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Clusters      []*ClusterSightings    `protobuf:"bytes,1,rep,name=clusters,proto3" json:"clusters,omitempty"`
@@ -1213,9 +1213,9 @@ type Sighting struct {
 	Addr          []byte                 `protobuf:"bytes,1,opt,name=addr,proto3" json:"addr,omitempty"`
 	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Check         uint32                 `protobuf:"varint,3,opt,name=check,proto3" json:"check,omitempty"` // discovery.Check
-	Reach         uint32                 `protobuf:"varint,4,opt,name=reach,proto3" json:"reach,omitempty"` // discovery.Reach
+	Reach         uint32                 `protobuf:"varint,4,opt,name=reach,proto3" json:"reach,omitempty"` // sighting.Reach
 	WasReached    bool                   `protobuf:"varint,5,opt,name=was_reached,json=wasReached,proto3" json:"was_reached,omitempty"`
-	Erring        []uint64               `protobuf:"fixed64,6,rep,packed,name=erring,proto3" json:"erring,omitempty"` // discovery.HostID
+	Erring        []uint64               `protobuf:"fixed64,6,rep,packed,name=erring,proto3" json:"erring,omitempty"` // sighting.HostID
 	Failing       []uint64               `protobuf:"fixed64,7,rep,packed,name=failing,proto3" json:"failing,omitempty"`
 	Partial       bool                   `protobuf:"varint,8,opt,name=partial,proto3" json:"partial,omitempty"`
 	InDoubt       bool                   `protobuf:"varint,9,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
@@ -4557,7 +4557,7 @@ type ClusterVerdict struct {
 	DownOnlyFor   []*ListedAddresses     `protobuf:"bytes,8,rep,name=down_only_for,json=downOnlyFor,proto3" json:"down_only_for,omitempty"`
 	Held          []string               `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"` // NAME.NAMESPACE of single writers whose failed export keeps its clients
 	Waits         []*Wait                `protobuf:"bytes,10,rep,name=waits,proto3" json:"waits,omitempty"`
-	EndsWaits     bool                   `protobuf:"varint,11,opt,name=ends_waits,json=endsWaits,proto3" json:"ends_waits,omitempty"` // always set, except by c04442a2
+	EndsWaits     bool                   `protobuf:"varint,11,opt,name=ends_waits,json=endsWaits,proto3" json:"ends_waits,omitempty"` // always set: without it, the agents and tunnels of 4da71871 skip each failover delay
 	Suspects      []*GatewayState        `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`                     // ports that have failed their first checks, but too few to be down
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

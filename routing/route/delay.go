@@ -48,9 +48,6 @@ func (v *View) judgeDelay(r *Route, s *discovery.Service, service *wholeService)
 // waitOf returns the watcher's wait for an export. Without one, the result is a wait that has not begun.
 func (v *View) waitOf(cluster string, s *discovery.Service) pathhealth.Wait {
 	verdict := v.verdictOf(cluster)
-	if verdict.IgnoresDelays {
-		return pathhealth.Wait{State: pathhealth.Over}
-	}
 	if len(verdict.Waits) == 0 {
 		return pathhealth.Wait{}
 	}

@@ -89,13 +89,6 @@ func TestDelayOfPrimary(t *testing.T) {
 			at(50), standing,
 			false,
 		},
-		{
-			"a watcher of c04442a2 would never end it",
-			export{service: primary, checks: checkFails, verdict: pathhealth.ClusterVerdict{IgnoresDelays: true}},
-			nil,
-			pathhealth.Delay{},
-			false,
-		},
 		{"the waits of clients elsewhere are unknown", export{service: noRoute}, clientsInNorth, pathhealth.Delay{}, false},
 		{"no Pod is ready", export{service: podsUntil(70)}, nil, phase(pathhealth.AwaitsPods, 70), false},
 		{"its cluster has ended the wait for Pods", export{service: podsUntil(0)}, nil, pathhealth.Delay{}, false},

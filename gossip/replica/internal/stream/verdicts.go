@@ -25,7 +25,8 @@ func encodeVerdict(v *pathhealth.ClusterVerdict, maxBytes int) *wire.ClusterVerd
 
 	w := &wire.ClusterVerdict{
 		Endpoints: uint32(v.Endpoints), Gossip: uint32(v.Gossip), Cluster: uint32(v.Cluster),
-		Partial: v.IsPartial, FirstRound: v.IsFirstRound, EndsWaits: !v.IgnoresDelays,
+		Partial: v.IsPartial, FirstRound: v.IsFirstRound,
+		EndsWaits: true, // without it, the agents and tunnels of 4da71871 skip each failover delay
 	}
 
 	// p.Lost says for whom a path is down: for the gateways of its Owner, usually a namespace, or for all if Owner is empty.
@@ -107,18 +108,17 @@ func groupByNamespaces(all map[netip.Addr]pathhealth.Listers) map[pathhealth.Lis
 // decodeVerdict is the inverse of encodeVerdict. It skips invalid entries.
 func decodeVerdict(w *wire.ClusterVerdict) *pathhealth.ClusterVerdict {
 	v := &pathhealth.ClusterVerdict{
-		Endpoints:     decodeState(w.GetEndpoints()),
-		Gossip:        decodeState(w.GetGossip()),
-		Cluster:       decodeState(w.GetCluster()),
-		IsPartial:     w.GetPartial(),
-		IsFirstRound:  w.GetFirstRound(),
-		Paths:         map[pathhealth.Path]pathhealth.PathVerdict{},
-		Failures:      decodePorts(w.GetFailures()),
-		Suspects:      decodePorts(w.GetSuspects()),
-		DownOnlyFor:   map[netip.Addr]pathhealth.Listers{},
-		Held:          map[string]bool{},
-		Waits:         map[string]pathhealth.Wait{},
-		IgnoresDelays: !w.GetEndsWaits(),
+		Endpoints:    decodeState(w.GetEndpoints()),
+		Gossip:       decodeState(w.GetGossip()),
+		Cluster:      decodeState(w.GetCluster()),
+		IsPartial:    w.GetPartial(),
+		IsFirstRound: w.GetFirstRound(),
+		Paths:        map[pathhealth.Path]pathhealth.PathVerdict{},
+		Failures:     decodePorts(w.GetFailures()),
+		Suspects:     decodePorts(w.GetSuspects()),
+		DownOnlyFor:  map[netip.Addr]pathhealth.Listers{},
+		Held:         map[string]bool{},
+		Waits:        map[string]pathhealth.Wait{},
 	}
 
 	for _, p := range w.GetPaths() {

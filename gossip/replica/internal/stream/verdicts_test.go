@@ -69,12 +69,6 @@ func TestFailuresOutliveTheirWatcher(t *testing.T) {
 	}
 }
 
-// TestWatcherWithoutWaits: a watcher of c04442a2 ends no wait, so its agents must begin none.
-func TestWatcherWithoutWaits(t *testing.T) {
-	require.True(t, decodeVerdict(&wire.ClusterVerdict{}).IgnoresDelays)
-	require.False(t, decodeVerdict(encodeVerdict(&pathhealth.ClusterVerdict{}, rpc.MaxMessage)).IgnoresDelays)
-}
-
 func TestUnknownWaitStateEndsNoWait(t *testing.T) {
 	require.Empty(t, decodeVerdict(&wire.ClusterVerdict{Waits: []*wire.Wait{{Service: "db.shop", State: 258}}}).Waits)
 }
