@@ -104,9 +104,6 @@ const (
 	ServiceUnconfirmed   Code = "ServiceUnconfirmed"   // its clusters send no heartbeat, no check gets a reply, and none can take over
 )
 
-// OlderVersion is the code of a cluster that lacks a feature of c04442a2.
-const OlderVersion Code = "OlderVersion"
-
 // Standbys.
 const (
 	ServersUnreachable Code = "ServersUnreachable" // the tunnel cannot connect to a local export's ready servers; a problem if clients fail

@@ -92,8 +92,7 @@ func TestRecordsOfALaterVersion(t *testing.T) {
 	require.Len(t, got.PodCIDRs, discovery.MaxCIDRs)
 	require.Len(t, got.GatewaySets, 1)
 	require.Equal(t, "unknown", got.Version)
-	require.True(t, got.Knows(discovery.Tolerant))
-	require.Len(t, got.Features, 1)
+	require.Equal(t, []string{"tolerant"}, got.Features)
 }
 
 // TestDrainedCounts reads a record of c04442a2 in which a drained service has its endpoints in drained_counts.

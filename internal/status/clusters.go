@@ -135,14 +135,3 @@ func (f *findings) checkSeeds() {
 		f.collect(seed)
 	}
 }
-
-// checkVersions reports each remote cluster that runs a build from before c04442a2. The local cluster's record says nothing
-// about this watcher: it may be a predecessor's, until the leader has published again.
-func (f *findings) checkVersions() {
-	for _, c := range *f.state.Table.Records() {
-		if c.Name != f.Cluster && c.IsTooOld() {
-			f.add(finding.OlderVersion, c.Name, "upgrade it: first to commit c04442a2, by that commit's manual, and then to this version",
-				"%s runs a version that is too old, and may ignore revocations", c.Name)
-		}
-	}
-}

@@ -40,7 +40,6 @@ var statusChecks = []func(*findings){
 	(*findings).checkFamilies,
 	(*findings).checkDrained,
 	(*findings).checkAddressConflicts,
-	(*findings).checkVersions,
 	(*findings).checkManagedObjects,
 	(*findings).checkImports,
 	(*findings).checkImporters,

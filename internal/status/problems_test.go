@@ -90,12 +90,6 @@ func TestStatusSeverity(t *testing.T) {
 				s.seeds, s.silent = unreachedSeed("a:1", "north", refused), map[string]time.Duration{"north": time.Hour}
 			}, "seed a:1 is unreachable (refused), it belonged to north", "run `isthmus connect` again", true,
 		},
-		"a cluster that was not upgraded": {
-			func(s *fakeState) {
-				s.table.Apply("east", discovery.Update{Cluster: &discovery.Cluster{Name: "east", UID: "e"}}, discovery.Version{Epoch: 2})
-			},
-			"east runs a version that is too old, and may ignore revocations", "first to commit c04442a2", false,
-		},
 		"one of two relays restarts": {
 			func(s *fakeState) {
 				s.replica = []finding.Finding{{Code: finding.RelayUnreachable, Severity: finding.Note, Text: "no session", Remedy: "wait"}}
