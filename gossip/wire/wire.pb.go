@@ -1,7 +1,7 @@
 // The wire form of Isthmus: what watchers gossip, pull and stream.
 //
-// Rules that keep versions compatible (checked by `buf breaking`): numbers are
-// never reused, fields are only added. A record is encoded by its owner alone;
+// Rules that keep versions compatible (checked by `buf breaking`): numbers and names
+// are never reused, so those of a removed field are reserved. A record is encoded by its owner alone;
 // everybody else hashes, stores and forwards its bytes as they are, so a
 // record with fields that a peer does not know passes through it unchanged.
 
@@ -3787,8 +3787,6 @@ func (x *HeadsRequest) GetCluster() string {
 type SubscribeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`                                // the agent's node name, for the watcher's log
-	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"`                        // what the agent supports, as in Cluster
-	Batches       bool                   `protobuf:"varint,3,opt,name=batches,proto3" json:"batches,omitempty"`                         // always set: a watcher of c04442a2 sends no Batch without it
 	NameServer    bool                   `protobuf:"varint,4,opt,name=name_server,json=nameServer,proto3" json:"name_server,omitempty"` // it serves only published hosts, so it is no DNS agent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3829,20 +3827,6 @@ func (x *SubscribeRequest) GetNode() string {
 		return x.Node
 	}
 	return ""
-}
-
-func (x *SubscribeRequest) GetFeatures() []string {
-	if x != nil {
-		return x.Features
-	}
-	return nil
-}
-
-func (x *SubscribeRequest) GetBatches() bool {
-	if x != nil {
-		return x.Batches
-	}
-	return false
 }
 
 func (x *SubscribeRequest) GetNameServer() bool {
@@ -5928,13 +5912,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x05items\x18\x03 \x03(\v2\x15.isthmus.wire.v1.ItemR\x05items\x12\x18\n" +
 	"\adigests\x18\x04 \x01(\fR\adigests\"(\n" +
 	"\fHeadsRequest\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"}\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"f\n" +
 	"\x10SubscribeRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
-	"\bfeatures\x18\x02 \x03(\tR\bfeatures\x12\x18\n" +
-	"\abatches\x18\x03 \x01(\bR\abatches\x12\x1f\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1f\n" +
 	"\vname_server\x18\x04 \x01(\bR\n" +
-	"nameServer\"\x96\x04\n" +
+	"nameServerJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04R\bfeaturesR\abatches\"\x96\x04\n" +
 	"\rStreamMessage\x121\n" +
 	"\x06viewer\x18\x01 \x01(\v2\x17.isthmus.wire.v1.ViewerH\x00R\x06viewer\x12C\n" +
 	"\fannouncement\x18\x02 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x121\n" +

@@ -1,7 +1,7 @@
 // The wire form of Isthmus: what watchers gossip, pull and stream.
 //
-// Rules that keep versions compatible (checked by `buf breaking`): numbers are
-// never reused, fields are only added. A record is encoded by its owner alone;
+// Rules that keep versions compatible (checked by `buf breaking`): numbers and names
+// are never reused, so those of a removed field are reserved. A record is encoded by its owner alone;
 // everybody else hashes, stores and forwards its bytes as they are, so a
 // record with fields that a peer does not know passes through it unchanged.
 

@@ -161,8 +161,7 @@ func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{
 
 	// Open starts further attempts while the earlier ones are late. They take the addresses in turn.
 	conn, err := Open(attached, func(ctx context.Context, i int) (*acceptedConn, error) {
-		// Without Quiet, a relay of c04442a2 pings each second, and does not announce its shutdown.
-		request := &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true}
+		request := &wire.Request{Operation: &wire.Request_Attach{Attach: true}}
 		return p.Client.request(ctx, hops[i%len(hops)], request)
 	})
 	if err != nil {

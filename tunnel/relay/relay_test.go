@@ -208,26 +208,6 @@ func TestRelayRevokedWhileAttaching(t *testing.T) {
 	require.NoError(t, ctx.Err(), "the attachment has lasted until the timeout")
 }
 
-// TestBothEndsSendQuiet: without that flag, c04442a2 pings each second as a relay, and expects that as a private cluster.
-func TestBothEndsSendQuiet(t *testing.T) {
-	f := newFixture(t, 1, DefaultLimits())
-	hub, requests := f.identity("hub"), make(chan *wire.Request, 1)
-	recorder := inTurn(t, func(conn net.Conn) {
-		r := &wire.Request{}
-		_ = readMessage(tls.Server(conn, hub.Server(nil, Protocol)), r)
-		requests <- r
-	})
-	edge := &Private{Client: f.client("edge")}
-	require.Error(t, edge.attach(t.Context(), []Hop{{Relay: "hub", Addr: recorder}}, nil))
-	request := <-requests
-	require.True(t, request.GetQuiet())
-
-	conn, err := edge.Client.request(t.Context(), f.replicas[0], request)
-	require.NoError(t, err)
-	defer conn.Close()
-	require.True(t, conn.response.GetQuiet())
-}
-
 func TestAnnounceLeave(t *testing.T) {
 	f, left := newFixture(t, 2, DefaultLimits()), make(chan string, 1)
 	go (&Private{

@@ -203,11 +203,11 @@ func (s *Server) serveLeave(c *caller, r *wire.Request) error {
 	return nil
 }
 
-// sendAcceptance counts a request, and sends a positive response. The response repeats the ID of a check, and an
-// attachment's Quiet, without which c04442a2 expects a ping each second. If sending fails, so does the next use of the connection.
+// sendAcceptance counts a request, and sends a positive response, which repeats the ID of a check. If sending fails, so does
+// the next use of the connection.
 func (s *Server) sendAcceptance(c *caller, r *wire.Request) {
 	s.countRequest(c, r, resultOK)
-	c.respond(&wire.Response{CheckId: r.GetCheckId(), Quiet: r.GetQuiet()})
+	c.respond(&wire.Response{CheckId: r.GetCheckId()})
 }
 
 // refuse counts and logs a refused request, and sends err as a negative response.

@@ -36,7 +36,7 @@ func (w *world) manyAgents(d time.Duration) {
 			grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return node.DialContext(ctx, "tcp", to) }))
 		require.NoError(w.t, err)
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
-		stream, err := wire.NewReplicaClient(conn).Subscribe(ctx, &wire.SubscribeRequest{Batches: true}, grpc.WaitForReady(true))
+		stream, err := wire.NewReplicaClient(conn).Subscribe(ctx, &wire.SubscribeRequest{}, grpc.WaitForReady(true))
 		require.NoError(w.t, err)
 		for range 2 { // the second message comes when the stream is up to date
 			_, err = stream.Recv()

@@ -40,8 +40,6 @@ type Request struct {
 	Caller string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Of a check, if not 0: further checks follow on this connection, without waiting for responses.
 	CheckId uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
-	// Set with attach. Without it, a relay of c04442a2 pings each second, and sends no Signal.leaving.
-	Quiet bool `protobuf:"varint,9,opt,name=quiet,proto3" json:"quiet,omitempty"`
 	// Those in the caller's record of the relay. Another cluster of that name refuses all but watcher. Empty: unknown.
 	RelayUid      string `protobuf:"bytes,11,opt,name=relay_uid,json=relayUid,proto3" json:"relay_uid,omitempty"`
 	RelayInstance string `protobuf:"bytes,12,opt,name=relay_instance,json=relayInstance,proto3" json:"relay_instance,omitempty"`
@@ -163,13 +161,6 @@ func (x *Request) GetCheckId() uint32 {
 	return 0
 }
 
-func (x *Request) GetQuiet() bool {
-	if x != nil {
-		return x.Quiet
-	}
-	return false
-}
-
 func (x *Request) GetRelayUid() string {
 	if x != nil {
 		return x.RelayUid
@@ -236,7 +227,6 @@ type Response struct {
 	RttMicros     uint32                 `protobuf:"varint,2,opt,name=rtt_micros,json=rttMicros,proto3" json:"rtt_micros,omitempty"`    // of a check: between the relay and the cluster
 	CheckId       uint32                 `protobuf:"varint,3,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`          // that of the request. A replica that is shutting down sends none, and closes the connection
 	WorkMicros    uint32                 `protobuf:"varint,4,opt,name=work_micros,json=workMicros,proto3" json:"work_micros,omitempty"` // of a check: from the request to the response
-	Quiet         bool                   `protobuf:"varint,5,opt,name=quiet,proto3" json:"quiet,omitempty"`                             // that of the request. Without it, c04442a2 expects a ping each second
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,13 +287,6 @@ func (x *Response) GetWorkMicros() uint32 {
 		return x.WorkMicros
 	}
 	return 0
-}
-
-func (x *Response) GetQuiet() bool {
-	if x != nil {
-		return x.Quiet
-	}
-	return false
 }
 
 // Signal goes from the relay to an attached tunnel, which sends pings back.
@@ -388,7 +371,7 @@ var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xd5\x02\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xcc\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
@@ -399,19 +382,18 @@ const file_relay_proto_rawDesc = "" +
 	"\x05leave\x18\n" +
 	" \x01(\bH\x00R\x05leave\x12\x16\n" +
 	"\x06caller\x18\x06 \x01(\tR\x06caller\x12\x19\n" +
-	"\bcheck_id\x18\b \x01(\rR\acheckId\x12\x14\n" +
-	"\x05quiet\x18\t \x01(\bR\x05quiet\x12\x1b\n" +
+	"\bcheck_id\x18\b \x01(\rR\acheckId\x12\x1b\n" +
 	"\trelay_uid\x18\v \x01(\tR\brelayUid\x12%\n" +
 	"\x0erelay_instance\x18\f \x01(\tR\rrelayInstanceB\v\n" +
-	"\toperation\"\x95\x01\n" +
+	"\toperationJ\x04\b\t\x10\n" +
+	"R\x05quiet\"\x8c\x01\n" +
 	"\bResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x1d\n" +
 	"\n" +
 	"rtt_micros\x18\x02 \x01(\rR\trttMicros\x12\x19\n" +
 	"\bcheck_id\x18\x03 \x01(\rR\acheckId\x12\x1f\n" +
 	"\vwork_micros\x18\x04 \x01(\rR\n" +
-	"workMicros\x12\x14\n" +
-	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"\x81\x01\n" +
+	"workMicrosJ\x04\b\x05\x10\x06R\x05quiet\"\x81\x01\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
 	"\x04ping\x18\x02 \x01(\x03R\x04ping\x12\x18\n" +

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -102,8 +101,7 @@ func (s *Subscriber) runSession(ctx context.Context, addr string) error {
 		_ = conn.Close()
 	}()
 
-	// A watcher of c04442a2 sends batches only on request.
-	request := &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features(), Batches: true, NameServer: s.config.IsNameServer}
+	request := &wire.SubscribeRequest{Node: s.config.Node, NameServer: s.config.IsNameServer}
 	messages, err := wire.NewReplicaClient(conn).Subscribe(ctx, request)
 	if err != nil {
 		return err
