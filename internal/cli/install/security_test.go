@@ -2,6 +2,7 @@ package install
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -81,7 +82,7 @@ func TestPodIdentity(t *testing.T) {
 			}
 			require.Equal(t, tt.granted, slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == "isthmus-pod-identity" }))
 			require.Equal(t, tt.reported, strings.Contains(out.String(), "permission to list and watch Pods"), out.String())
-			require.NotContains(t, data["values.yaml"], podIdentity, "permissions are stored in chosen.yaml")
+			require.Contains(t, data["values.yaml"], fmt.Sprint(podIdentity, ": ", tt.granted))
 		})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"reflect"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
@@ -53,7 +52,10 @@ func (s *stored) read(data map[string]string) error {
 	if _, found := data["chosen.yaml"]; !found {
 		s.chosen = legacyChoices(s.values)
 	}
-	if !values.Tunnel.IsSet(s.values) { // see configMap
+
+	// Stored data: the tunnel and the permissions may be in chosen.yaml alone. That file may also have a section `security`, which
+	// the user has not written, so the defaults apply instead.
+	if !values.Tunnel.IsSet(s.values) {
 		values.Tunnel.Copy(s.values, s.chosen)
 	}
 	for _, p := range permissions {
@@ -62,6 +64,7 @@ func (s *stored) read(data map[string]string) error {
 		}
 		p.Delete(s.chosen)
 	}
+
 	s.noTunnel = data["noTunnel"] == "true" && !s.hasTunnel() // the user may have edited the values
 	s.stripPartners()
 	return errors.Join(problems...)
@@ -81,10 +84,7 @@ func legacyChoices(all map[string]any) map[string]any {
 	return chosen
 }
 
-// configMap returns the ConfigMap. A tunnel that only connect has chosen is in chosen.yaml alone. So are permissions, even if the user
-// has set them.
-//
-// Stored data: up to c04442a2, chosen.yaml has a section `security`. The user has not written it, so the defaults apply instead.
+// configMap returns the ConfigMap.
 func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	addresses, callers := map[string]string{}, map[string][]string{}
 	for name, peer := range s.peers {
@@ -95,21 +95,13 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 			callers[name] = peer.Callers
 		}
 	}
-	all, choices := s.withPartners(), maps.Clone(s.chosen)
-	if values.Tunnel.Has(choices) && reflect.DeepEqual(values.Tunnel.Get(choices), values.Tunnel.Get(all)) {
-		values.Tunnel.Delete(all)
-	}
-	for _, p := range permissions {
-		if p.IsSet(all) {
-			p.Copy(choices, all)
-		}
-		p.Delete(all)
-	}
+
 	data := map[string]any{"address": s.address, "version": s.cliVersion}
 	if s.noTunnel {
 		data["noTunnel"] = "true"
 	}
-	for name, part := range map[string]any{"values.yaml": all, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
+	parts := map[string]any{"values.yaml": s.withPartners(), "chosen.yaml": s.chosen, "peers.yaml": addresses, "callers.yaml": callers}
+	for name, part := range parts {
 		text, err := yaml.Marshal(part)
 		if err != nil {
 			return nil, err

@@ -11,14 +11,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 )
 
-// TestStoredTunnel: the next run finds a tunnel again that only chosen.yaml names, and the user's own values stay where they are.
+// TestStoredTunnel: the next run finds the tunnel again, and still knows which of its values connect has chosen.
 func TestStoredTunnel(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		given  map[string]any
 		stored string // in values.yaml
 	}{
-		{"chosen", nil, "mcs: true\n"},
+		{"chosen", nil, "mcs: true\ntunnel:\n  enabled: true\n"},
 		{"with the user's address", map[string]any{"advertise": "lb.example.net:7947"}, "mcs: true\ntunnel:\n  advertise: lb.example.net:7947\n  enabled: true\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
