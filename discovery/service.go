@@ -51,6 +51,7 @@ type Service struct {
 	Audit       bool        // clients that Clients does not match are logged, but not refused
 	NoDirect    bool        // clients on a shared network use the tunnel too, which enforces Clients; while Switching, they prepare to
 	PerRequest  bool        // on HTTP ports, the clients' tunnels route each request instead of each connection
+	Withdrawn   bool        // the tunnel refuses the service, whose record is held after a mass deletion so that its name resolves
 
 	// What the Endpoints are.
 

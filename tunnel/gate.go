@@ -123,19 +123,13 @@ func (g gate) Revoked(c access.Client, to proxy.Target) string {
 	}
 
 	s := g.source.Table.Service(viewer.Cluster, discovery.Key(to.Service))
-	if s == nil || isWithdrawn(s) {
+	if s == nil || s.Withdrawn {
 		return "the export was withdrawn"
 	}
 	if decision := s.Policy(viewer.Cluster).Decide(c); !decision.Admits() {
 		return decision.Reason
 	}
 	return ""
-}
-
-// isWithdrawn reports whether an export has ended, although its record still exists. The watcher removes a record only after
-// a delay. Meanwhile it marks the record, by replacing the ClusterIP with an address that is not connectable.
-func isWithdrawn(s *discovery.Service) bool {
-	return len(s.ClusterIPs) > 0 && !isConnectable(s.ClusterIPs[0])
 }
 
 // isConnectable reports whether the tunnel may dial an address as a local server. Link-local addresses and metadata services fail.
@@ -163,7 +157,7 @@ func (g gate) Servers(cluster string, to proxy.Target) (servers []proxy.Server, 
 		}
 	}
 	if len(servers) == 0 {
-		return nil, errors.New("its export was just removed, or its address belongs to this machine or a metadata service")
+		return nil, errors.New("its address belongs to this machine or a metadata service")
 	}
 
 	// For an HTTP request, the client's tunnel may have chosen a Pod from its copy of the record, which the proxy would try first.
@@ -195,9 +189,12 @@ var errNoEndpoint = errors.New("none of its endpoints is ready")
 // record, which remote clusters have too, so the client's end also uses it.
 func serversOf(s *discovery.Service, to proxy.Target) ([]netip.AddrPort, error) {
 	switch {
+	case s.Withdrawn:
+		return nil, errors.New("its export was just removed")
+
 	case to.Subset != "":
 		subset := s.Subset(to.Subset)
-		if subset == nil || isWithdrawn(s) {
+		if subset == nil {
 			return nil, fmt.Errorf("it has no subset %.80q", to.Subset)
 		}
 		return orderPods(s, &discovery.Pods{Groups: subset.Groups}, to)
@@ -212,7 +209,7 @@ func serversOf(s *discovery.Service, to proxy.Target) ([]netip.AddrPort, error) 
 	case usesListedPods(s, to):
 		return orderPods(s, s.Pods, to)
 
-	case len(s.ClusterIPs) > 0: // also for a withdrawn export, whose ClusterIP the gate then refuses to dial
+	case len(s.ClusterIPs) > 0:
 		tries := min(max(s.Ready(), 1), clusterIPTries)
 		return slices.Repeat([]netip.AddrPort{netip.AddrPortFrom(s.ClusterIPs[0], to.Port)}, int(tries)), nil
 	}
@@ -224,7 +221,7 @@ func serversOf(s *discovery.Service, to proxy.Target) ([]netip.AddrPort, error) 
 // service lists its machines as Pods if its ports are translated.
 func usesListedPods(s *discovery.Service, to proxy.Target) bool {
 	isWholeService := to.Member == "" && to.Subset == ""
-	return s.Pods != nil && isWholeService && !isWithdrawn(s)
+	return s.Pods != nil && isWholeService && !s.Withdrawn
 }
 
 // shuffledEndpoints returns the ready endpoints of a service without a ClusterIP, in random order.

@@ -35,7 +35,7 @@ func TestTranslatedPortReachesItsMachine(t *testing.T) {
 	}
 
 	withdrawn := *table.Service("east", "billing.shop") // as the publisher holds a removed one
-	withdrawn.ClusterIPs = []netip.Addr{netip.MustParseAddr("169.254.0.0")}
+	withdrawn.Withdrawn = true
 	table.Apply("east", discovery.Update{Services: []*discovery.Service{&withdrawn}}, discovery.Version{Epoch: 1})
 	_, err := g.Servers("west", proxy.Target{Service: "billing.shop", Port: 80})
 	require.ErrorContains(t, err, "its export was just removed")

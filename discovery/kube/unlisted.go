@@ -2,7 +2,6 @@ package kube
 
 import (
 	"log/slog"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -92,10 +91,9 @@ func (c *controller) findUnlistedServices(table *discovery.Table) (names []cache
 }
 
 // mayComeFromEntry reports whether a record may be that of a ServiceEntry, which has KindExternal. The publisher also gives that
-// kind to a Service whose removal it delays, but with a link-local ClusterIP, to which no tunnel connects: see its closeTunnel.
+// kind to a withdrawn Service: see its closeTunnel.
 func mayComeFromEntry(s *discovery.Service) bool {
-	isBeingRemoved := slices.ContainsFunc(s.ClusterIPs, netip.Addr.IsLinkLocalUnicast)
-	return s.Kind == discovery.KindExternal && !isBeingRemoved
+	return s.Kind == discovery.KindExternal && !s.Withdrawn
 }
 
 // isEntryUnlisted reports whether a name may belong to a ServiceEntry that is unlisted, or whose WorkloadEntries are.

@@ -95,6 +95,30 @@ func TestRecordsOfALaterVersion(t *testing.T) {
 	require.Equal(t, []string{"tolerant"}, got.Features)
 }
 
+// TestWithdrawn: the flag alone marks a service as withdrawn, and so does the cluster IP alone.
+func TestWithdrawn(t *testing.T) {
+	usual, reserved := []byte{10, 96, 0, 1}, []byte{169, 254, 0, 0}
+	for name, tt := range map[string]struct {
+		clusterIP     []byte
+		hasFlag, want bool
+	}{
+		"exported":   {usual, false, false},
+		"flag":       {usual, true, true},
+		"cluster IP": {reserved, false, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			record, err := proto.Marshal(&wire.Service{
+				Namespace: "shop", Name: "db", Kind: 1, ClusterIps: [][]byte{tt.clusterIP}, Withdrawn: tt.hasFlag,
+			})
+			require.NoError(t, err)
+
+			got, err := DecodeService("db.shop", record)
+			require.NoError(t, err)
+			require.Equal(t, tt.want, got.Withdrawn)
+		})
+	}
+}
+
 // TestDrainedCounts reads a record of c04442a2 in which a drained service has its endpoints in drained_counts.
 func TestDrainedCounts(t *testing.T) {
 	record, err := proto.Marshal(&wire.Service{

@@ -65,6 +65,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		Audit:           s.Audit,
 		NoDirect:        s.NoDirect,
 		PerRequest:      s.PerRequest,
+		Withdrawn:       s.Withdrawn,
 		OwnPods:         s.OwnPods,
 		ManualEndpoints: s.ManualEndpoints,
 		Check:           encodeServerCheck(s.Check),
@@ -74,6 +75,9 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 	}
 	return deterministic.Marshal(w)
 }
+
+// WithdrawnAddr is the cluster IP of a withdrawn service: a link-local address that RFC 3927 reserves, and that no tunnel dials.
+var WithdrawnAddr = netip.MustParseAddr("169.254.0.0")
 
 // DecodeService decodes and validates a service's record. The record must be about the service that its key names.
 func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) {
@@ -130,6 +134,7 @@ func (d *decoder) service(w *wire.Service) *discovery.Service {
 		Audit:           w.Audit,
 		NoDirect:        w.NoDirect,
 		PerRequest:      w.PerRequest,
+		Withdrawn:       w.Withdrawn,
 		OwnPods:         w.OwnPods,
 		ManualEndpoints: w.ManualEndpoints,
 		Failover:        decodeFailover(w.Failover),
@@ -139,6 +144,11 @@ func (d *decoder) service(w *wire.Service) *discovery.Service {
 		s.Check = new(d.serverCheck(w.Check))
 	}
 	s.Pods = d.pods(w.Pods)
+
+	// Stored data: a record may say only by its cluster IP that it is withdrawn.
+	if len(s.ClusterIPs) > 0 && s.ClusterIPs[0] == WithdrawnAddr {
+		s.Withdrawn = true
+	}
 
 	// Stored data: builds up to c04442a2 name the placeholder set "isthmus-tunnel" for a service behind the tunnel, and may
 	// move the counts of a drained service to drained_counts. c04442a2 also sends both.

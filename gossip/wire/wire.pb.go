@@ -550,6 +550,7 @@ type Service struct {
 	Subsets         []*Subset    `protobuf:"bytes,30,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	ManualEndpoints bool         `protobuf:"varint,31,opt,name=manual_endpoints,json=manualEndpoints,proto3" json:"manual_endpoints,omitempty"` // no selector has found its endpoints, so they say nothing about the cluster
 	NoDirect        bool         `protobuf:"varint,32,opt,name=no_direct,json=noDirect,proto3" json:"no_direct,omitempty"`                      // clusters on its network use the tunnel too, which enforces its client rules
+	Withdrawn       bool         `protobuf:"varint,33,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`                                    // tunnels refuse it, and the record stays only so that its name resolves
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -804,6 +805,13 @@ func (x *Service) GetManualEndpoints() bool {
 func (x *Service) GetNoDirect() bool {
 	if x != nil {
 		return x.NoDirect
+	}
+	return false
+}
+
+func (x *Service) GetWithdrawn() bool {
+	if x != nil {
+		return x.Withdrawn
 	}
 	return false
 }
@@ -5643,7 +5651,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
 	"\x05check\x18\a \x01(\rR\x05check\x12\x18\n" +
-	"\aleaving\x18\b \x01(\bR\aleaving\"\xba\t\n" +
+	"\aleaving\x18\b \x01(\bR\aleaving\"\xd8\t\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -5682,7 +5690,8 @@ const file_wire_proto_rawDesc = "" +
 	"\bfailover\x18\x1d \x01(\v2\x19.isthmus.wire.v1.FailoverR\bfailover\x121\n" +
 	"\asubsets\x18\x1e \x03(\v2\x17.isthmus.wire.v1.SubsetR\asubsets\x12)\n" +
 	"\x10manual_endpoints\x18\x1f \x01(\bR\x0fmanualEndpoints\x12\x1b\n" +
-	"\tno_direct\x18  \x01(\bR\bnoDirect\"{\n" +
+	"\tno_direct\x18  \x01(\bR\bnoDirect\x12\x1c\n" +
+	"\twithdrawn\x18! \x01(\bR\twithdrawn\"{\n" +
 	"\x06Subset\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\rR\x05ready\x12\x14\n" +

@@ -1,7 +1,6 @@
 package publisher
 
 import (
-	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -14,9 +13,6 @@ import (
 // After a mass deletion, the guard holds the lost services: they stay published, so that their names keep resolving. But
 // the tunnel authorizes connections by the published record, so any access that the source has withdrawn must disappear
 // from that record at once.
-
-// closedAddr is a link-local address that RFC 3927 reserves. Tunnels refuse to connect to it, also those of c04442a2.
-var closedAddr = netip.MustParseAddr("169.254.0.0")
 
 // heldRecord returns the record to publish while the guard holds the loss of a service. desiredValue is the source's
 // record, or nil if it has none. The result is nil if no record can express the withdrawn access: then the loss is not
@@ -50,6 +46,7 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 	}
 
 	if withdrawsTunnelAccess(published, desired) {
+		held.Withdrawn = true
 		closeTunnel(held)
 	}
 
@@ -82,12 +79,12 @@ func withdrawsTunnelAccess(published, desired *wire.Service) bool {
 // record does not tell apart.
 func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 
-// closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
-// it. No field says that, so it uses those that tunnels obey, also those of c04442a2:
+// closeTunnel closes a withdrawn service for the tunnels of 4da71871, which do not read that flag. Its name still resolves in all
+// clusters:
 //
-//   - A tunnel connects to the first cluster IP, so that becomes closedAddr.
+//   - A tunnel connects to the first cluster IP, so that becomes part.WithdrawnAddr.
 //   - A tunnel also connects to an endpoint that a client names, so the endpoints lose their host names.
-//   - DNS must not answer with closedAddr. For external and headless services it answers with the endpoints, so a
+//   - DNS must not answer with that address. For external and headless services it answers with the endpoints, so a
 //     ClusterIP service becomes external. If it lists no endpoints, its real cluster IPs take their place.
 func closeTunnel(s *wire.Service) {
 	if discovery.Kind(s.Kind) == discovery.KindClusterIP {
@@ -99,7 +96,7 @@ func closeTunnel(s *wire.Service) {
 		}
 	}
 
-	s.ClusterIps = [][]byte{closedAddr.AsSlice()}
+	s.ClusterIps = [][]byte{part.WithdrawnAddr.AsSlice()}
 	for _, e := range s.Endpoints {
 		e.Hostname = ""
 	}

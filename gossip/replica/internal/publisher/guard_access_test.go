@@ -47,7 +47,8 @@ func TestHeldRemovalClosesTheTunnel(t *testing.T) {
 		require.Equal(t, 30, g.published())
 		for i, want := range []string{"10.96.0.7", "10.1.0.1"} {
 			s := g.table.Service("east", all[i].Key())
-			require.False(t, discovery.Fit(s.ClusterIPs[0]) || s.ClusterIPs[0].IsLoopback())
+			require.True(t, s.Withdrawn)
+			require.False(t, discovery.Fit(s.ClusterIPs[0]) || s.ClusterIPs[0].IsLoopback(), "4da71871 knows no other sign")
 			require.Nil(t, answer.MemberOf(s, "db-0"))
 			require.Equal(t, []any{true, all[i].Ports, all[i].Clients, all[i].Counts}, []any{s.Tunnel, s.Ports, s.Clients, s.Counts}, "remote clusters keep their virtual IPs")
 			local := decider.Decide(g.table.Lookup(s.Key())).Routes[0]
@@ -58,6 +59,7 @@ func TestHeldRemovalClosesTheTunnel(t *testing.T) {
 		g.Update(discovery.Update{Services: all})
 		parttest.Pass(time.Second)
 		require.Zero(t, g.held())
+		require.False(t, g.table.Service("east", all[0].Key()).Withdrawn)
 		require.Equal(t, all[0].ClusterIPs, g.table.Service("east", all[0].Key()).ClusterIPs)
 		require.NotNil(t, answer.MemberOf(g.table.Service("east", all[1].Key()), "db-0"))
 	})
@@ -81,10 +83,21 @@ func TestHeldServiceFollowsRestrictions(t *testing.T) {
 		published := func(i int) *discovery.Service { return g.table.Service("east", all[i].Key()) }
 		require.Equal(t, []string{"west"}, published(2).Clients)
 		for i, open := range map[int]bool{0: true, 2: true, 3: false, 4: false} {
+			require.Equal(t, open, !published(i).Withdrawn, i)
 			require.Equal(t, open, discovery.Fit(published(i).ClusterIPs[0]), i)
 			require.EqualValues(t, 1, published(i).Ready())
 		}
 	})
+}
+
+// TestHeldRecordHasTheFlag reads the record itself, because the decoder would derive the flag from the cluster IP.
+func TestHeldRecordHasTheFlag(t *testing.T) {
+	published, err := part.EncodeService(tunnelled()[0])
+	require.NoError(t, err)
+
+	var held wire.Service
+	require.NoError(t, proto.Unmarshal(heldRecord(published, nil), &held))
+	require.True(t, held.GetWithdrawn())
 }
 
 // TestHeldRecordDropsClientRules: the client_rules of a record that c04442a2 has published must not outlast a restriction.
