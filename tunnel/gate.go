@@ -91,8 +91,8 @@ func (g gate) Admit(cluster string) error {
 	return nil
 }
 
-// checkMember refuses a cluster that is retired, or has not joined. Keep the beginning of both errors: remote tunnels match it
-// (clusterRefusal in package link).
+// checkMember refuses a cluster that is retired, or has not joined. Keep the beginning of both errors: the tunnels of
+// 4da71871 match it.
 func checkMember(members Members, cluster string) error {
 	if err := checkNotRetired(members, cluster); err != nil {
 		return err

@@ -91,6 +91,9 @@ type Response struct {
 	// Denied means that no access rule allows the client. With Accepted, the client is let in anyway, because of audit mode.
 	// In the refusal of a link, it means that the dialing cluster is not a member of the clusterset.
 	Denied bool
+	// ClusterRefused means that the tunnel would refuse every request of the dialing cluster. A tunnel usually drains such a link
+	// instead, but the membership may end while it serves a request.
+	ClusterRefused bool
 	// Incarnation identifies the cluster that accepts or refuses a link.
 	Incarnation discovery.Incarnation
 }
@@ -105,15 +108,8 @@ const (
 	Draining Status = 3 // the process ends or has a new certificate: another link may work
 )
 
-// clusterRefusal matches the reasons with which a tunnel refuses a whole cluster on a stream. It sends no flag for that, so
-// these texts of tunnel/gate.go are part of the protocol, and c04442a2 matches them too.
+// clusterRefusal matches the reasons with which a tunnel of 4da71871 refuses a whole cluster. It sends no cluster_refused.
 var clusterRefusal = regexp.MustCompile(`^cluster \S+ (was retired|has not joined the clusterset)`)
-
-// refusesCluster reports whether the remote tunnel would refuse every request of the local cluster. A tunnel usually drains
-// such a link instead, but the membership may end while it serves a request.
-func (r Response) refusesCluster() bool {
-	return r.Status == Refused && !r.Checked && clusterRefusal.MatchString(r.Reason)
-}
 
 // Frame encodes the request.
 func (r Request) Frame() []byte {
@@ -152,7 +148,7 @@ func ParseRequest(b []byte) (Request, error) {
 		LastResort: w.LastResort, Probe: w.Probe, Check: w.Check, Server: parseAddr(w.Server),
 	}
 	if w.Subset != "" {
-		r.Subset, r.Member = w.Subset, "" // c04442a2 sends the member "-" with each subset
+		r.Subset, r.Member = w.Subset, ""
 	}
 
 	client := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}
@@ -162,11 +158,15 @@ func ParseRequest(b []byte) (Request, error) {
 
 // Frame encodes the response. It truncates a long reason, so that the message stays within maxMessage.
 func (r Response) Frame() []byte {
-	return encodeFrame(&wire.Response{
+	w := &wire.Response{
 		Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]),
 		ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited, Checked: r.Checked, Server: formatAddr(r.Server),
 		Uid: r.Incarnation.UID, Instance: r.Incarnation.Instance,
-	})
+	}
+	if r.Status == Refused {
+		w.ClusterRefused = new(r.ClusterRefused)
+	}
+	return encodeFrame(w)
 }
 
 // ParseResponse decodes the payload of a frame.
@@ -175,11 +175,19 @@ func ParseResponse(b []byte) (Response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrMessage, err)
 	}
-	return Response{
+
+	r := Response{
 		Status: Status(w.Result), Reason: string(w.Reason),
 		ServerDown: w.ServerDown, Denied: w.Denied, Limited: w.Limited, Checked: w.Checked, Server: parseAddr(w.Server),
 		Incarnation: discovery.Incarnation{UID: w.Uid, Instance: w.Instance},
-	}, nil
+	}
+	if r.Status == Refused {
+		r.ClusterRefused = w.GetClusterRefused()
+		if w.ClusterRefused == nil {
+			r.ClusterRefused = !r.Checked && clusterRefusal.MatchString(r.Reason)
+		}
+	}
+	return r, nil
 }
 
 func encodeFrame(m proto.Message) []byte {

@@ -5,12 +5,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/tunnel/wire"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/isthmus-dns/isthmus/discovery/access"
 )
 
-// TestWireFormat pins the bytes that c04442a2 reads and writes.
+// TestWireFormat pins the bytes that the tunnels of other versions read.
 func TestWireFormat(t *testing.T) {
 	require.Equal(t, "isthmus-tunnel/2", Protocol)
 	require.Equal(t, [][]byte{{0, 0}, {0xff, 0xfe}, {0xff, 0xff}}, [][]byte{endFrame, resetFrame, make(Chunk, HeaderSize).Frame()})
@@ -34,17 +36,16 @@ func TestWireFormat(t *testing.T) {
 	subset := Target{Service: "db.shop", Subset: "v2", Port: 80}
 	const serviceBytes, subsetBytes = "\x0a\x07db.shop", "\x18\x50" + "\x82\x01\x02v2"
 	require.Equal(t, serviceBytes+subsetBytes, string(Request{Target: subset}.Frame()[HeaderSize:]))
-	for _, memberBytes := range []string{"", "\x12\x01-"} { // c04442a2 sends the member "-"
-		got, err = ParseRequest([]byte(serviceBytes + memberBytes + subsetBytes))
-		require.NoError(t, err)
-		require.Equal(t, subset, got.Target)
-	}
+	got, err = ParseRequest([]byte(serviceBytes + subsetBytes))
+	require.NoError(t, err)
+	require.Equal(t, subset, got.Target)
 
 	for encoded, want := range map[string]Response{
 		"\x08\x01":                    {Status: Accepted},
-		"\x08\x02\x12\x02no":          {Status: Refused, Reason: "no"},
-		"\x08\x02\x18\x01":            {Status: Refused, ServerDown: true},
-		"\x08\x02\x20\x01":            {Status: Refused, Denied: true},
+		"\x08\x02\x12\x02no\x50\x00":  {Status: Refused, Reason: "no"},
+		"\x08\x02\x18\x01\x50\x00":    {Status: Refused, ServerDown: true},
+		"\x08\x02\x50\x01":            {Status: Refused, ClusterRefused: true},
+		"\x08\x02\x20\x01\x50\x00":    {Status: Refused, Denied: true},
 		"\x08\x01\x3a\x0b10.0.0.2:80": {Status: Accepted, Server: server},
 		"\x08\x03":                    {Status: Draining},
 	} {
@@ -52,6 +53,29 @@ func TestWireFormat(t *testing.T) {
 		got, err := ParseResponse([]byte(encoded))
 		require.NoError(t, err)
 		require.Equal(t, want, got)
+	}
+}
+
+// TestClusterRefused: the reason counts only if the flag is absent.
+func TestClusterRefused(t *testing.T) {
+	retired, stranger := []byte("cluster east was retired: run it"), []byte("cluster west has not joined the clusterset here")
+	for name, tt := range map[string]struct {
+		sent *wire.Response
+		want bool
+	}{
+		"flag":                      {&wire.Response{Result: 2, Reason: []byte("no"), ClusterRefused: new(true)}, true},
+		"flag overrides the reason": {&wire.Response{Result: 2, Reason: retired, ClusterRefused: new(false)}, false},
+		"flag without a refusal":    {&wire.Response{Result: 1, ClusterRefused: new(true)}, false},
+		"retired":                   {&wire.Response{Result: 2, Reason: retired}, true},
+		"no member":                 {&wire.Response{Result: 2, Reason: stranger}, true},
+		"text of a health check":    {&wire.Response{Result: 2, Reason: retired, Checked: true}, false},
+		"another reason":            {&wire.Response{Result: 2, Reason: []byte("no")}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got, err := ParseResponse(encodeFrame(tt.sent)[HeaderSize:])
+			require.NoError(t, err)
+			require.Equal(t, tt.want, got.ClusterRefused)
+		})
 	}
 }
 

@@ -137,11 +137,11 @@ func IsRejection(err error) bool {
 	return errors.As(err, new(notMemberError)) || refusesCertificate(err)
 }
 
-func (r Response) refusesFurtherStreams() bool { return r.Status == Draining || r.refusesCluster() }
+func (r Response) refusesFurtherStreams() bool { return r.Status == Draining || r.ClusterRefused }
 
 // mayDifferOnOtherLink reports whether another link may give a better response to a request.
 func (l *pooledLink) mayDifferOnOtherLink(response Response, arrived time.Time) bool {
-	if response.refusesCluster() {
+	if response.ClusterRefused {
 		// An old link may end at a retired tunnel, whose address now belongs to its successor. But if the link is newer
 		// than the request, a further dial would find the same tunnel.
 		return l.added.Before(arrived)

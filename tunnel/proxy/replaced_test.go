@@ -49,30 +49,34 @@ func dialHolder(holder *atomic.Pointer[cluster]) func(*proxy.Config) {
 	}
 }
 
-// TestRefusingTunnelIsLeft: a tunnel refuses the whole cluster on a stream, without draining the link.
+// TestRefusingTunnelIsLeft: a cluster is retired while its tunnel serves a request, which then goes to its successor.
 func TestRefusingTunnelIsLeft(t *testing.T) {
-	for name, reason := range map[string]string{
-		"retired":   "cluster east was retired: run `isthmus retire east --undo` to let it rejoin",
-		"no member": "cluster west has not joined the clusterset here: check with `isthmus status` that its watchers reach ours",
-	} {
-		t.Run(name, func(t *testing.T) {
-			a := authority(t)
-			refuse := func(string, proxy.Target) (netip.AddrPort, error) { return netip.AddrPort{}, errors.New(reason) }
-			var holder atomic.Pointer[cluster]
-			holder.Store(start(t, a, "east", refuse))
-			west := start(t, a, "west", nil, dialHolder(&holder))
-			west.route(holder.Load())
-			_, err := west.Open(t.Context(), orders, proxy.Client{}, nil)
-			require.ErrorContains(t, err, reason)
+	a, gate := authority(t), &retiringGate{}
+	var holder atomic.Pointer[cluster]
+	var isReplaced atomic.Bool
+	successor, blue := start(t, a, "east", server(t, says("green"))), server(t, says("blue"))
 
-			holder.Store(start(t, a, "east", server(t, says("green"))))
-			addr := west.forward(t, orders)
-			wait.For(t, func(try wait.Try) { // spare links to the first tunnel may still be under way
-				got, _ := ask(t, addr, "hello")
-				require.Equal(try, "green: hello", got)
-			})
-		})
+	serveUntilReplaced := func(from string, to proxy.Target) (netip.AddrPort, error) {
+		if !isReplaced.Load() {
+			return blue(from, to)
+		}
+		gate.isRetired.Store(true)
+		holder.Store(successor)
+		return netip.AddrPort{}, errors.New("no")
 	}
+	holder.Store(start(t, a, "east", serveUntilReplaced, func(c *proxy.Config) {
+		gate.Gate = c.Gate
+		c.Gate = gate
+	}))
+	west := start(t, a, "west", nil, dialHolder(&holder))
+	west.route(holder.Load())
+	addr := west.forward(t, orders)
+	got, _ := ask(t, addr, "hello")
+	require.Equal(t, "blue: hello", got)
+
+	isReplaced.Store(true)
+	got, _ = ask(t, addr, "hello")
+	require.Equal(t, "green: hello", got)
 }
 
 // retiringGate refuses links once its cluster is retired.

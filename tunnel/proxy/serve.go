@@ -59,7 +59,7 @@ func (t *Tunnel) serveAuthenticated(l *link.Link) {
 func (t *Tunnel) acquireLink(l *link.Link) (verdict link.Response, release func()) {
 	if err := t.checkMember(l); err != nil {
 		t.reportRefusedLink(l, link.RefusedMember, err)
-		return link.Response{Status: link.Refused, Reason: err.Error(), Denied: true}, nil
+		return link.Response{Status: link.Refused, Reason: err.Error(), Denied: true, ClusterRefused: true}, nil
 	}
 
 	cluster, limits := l.Peer.Cluster, &t.cfg.Limits
@@ -101,6 +101,7 @@ func (t *Tunnel) serveStream(ctx context.Context, l *link.Link, stream *link.Str
 	stream.ChargeTo(pending)
 
 	server, response := t.answer(ctx, l, stream, request)
+	response.ClusterRefused = response.Status == link.Refused && t.isNoLongerMember(l)
 	stream.Respond(response)
 	if server == nil { // a refusal, or the answer to a probe
 		_ = stream.Close()

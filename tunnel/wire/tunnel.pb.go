@@ -48,7 +48,7 @@ type Request struct {
 	Check          bool   `protobuf:"varint,14,opt,name=check,proto3" json:"check,omitempty"`              // with probe: also run the health check that the service's owner has set for the port, if there is one
 	// Address and port of the server to try first, from the service's record. It is ignored unless the service has that server now.
 	Server string `protobuf:"bytes,15,opt,name=server,proto3" json:"server,omitempty"`
-	// Only servers of this subset may accept. member is then ignored: c04442a2 sends "-".
+	// Only servers of this subset may accept. member is then ignored.
 	Subset        string `protobuf:"bytes,16,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -207,10 +207,12 @@ type Response struct {
 	Checked    bool                   `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`                         // the health check has run: with 1 it has passed, and with 2 it has failed
 	Server     string                 `protobuf:"bytes,7,opt,name=server,proto3" json:"server,omitempty"`                            // with 1, if the request has named a server: the one that has accepted
 	// For a link: those in the record of the accepting cluster, whose certificate has only its name. Empty: unknown.
-	Uid           string `protobuf:"bytes,8,opt,name=uid,proto3" json:"uid,omitempty"`
-	Instance      string `protobuf:"bytes,9,opt,name=instance,proto3" json:"instance,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Uid      string `protobuf:"bytes,8,opt,name=uid,proto3" json:"uid,omitempty"`
+	Instance string `protobuf:"bytes,9,opt,name=instance,proto3" json:"instance,omitempty"`
+	// Present with 2: whether the tunnel would refuse every request of the dialing cluster, because either is retired or no member.
+	ClusterRefused *bool `protobuf:"varint,10,opt,name=cluster_refused,json=clusterRefused,proto3,oneof" json:"cluster_refused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Response) Reset() {
@@ -306,6 +308,13 @@ func (x *Response) GetInstance() string {
 	return ""
 }
 
+func (x *Response) GetClusterRefused() bool {
+	if x != nil && x.ClusterRefused != nil {
+		return *x.ClusterRefused
+	}
+	return false
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
@@ -329,7 +338,7 @@ const file_tunnel_proto_rawDesc = "" +
 	"\funidentified\x18\r \x01(\tR\funidentified\x12\x14\n" +
 	"\x05check\x18\x0e \x01(\bR\x05check\x12\x16\n" +
 	"\x06server\x18\x0f \x01(\tR\x06server\x12\x16\n" +
-	"\x06subset\x18\x10 \x01(\tR\x06subset\"\xed\x01\n" +
+	"\x06subset\x18\x10 \x01(\tR\x06subset\"\xaf\x02\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
@@ -340,7 +349,10 @@ const file_tunnel_proto_rawDesc = "" +
 	"\achecked\x18\x06 \x01(\bR\achecked\x12\x16\n" +
 	"\x06server\x18\a \x01(\tR\x06server\x12\x10\n" +
 	"\x03uid\x18\b \x01(\tR\x03uid\x12\x1a\n" +
-	"\binstance\x18\t \x01(\tR\binstanceB,Z*github.com/isthmus-dns/isthmus/tunnel/wireb\x06proto3"
+	"\binstance\x18\t \x01(\tR\binstance\x12,\n" +
+	"\x0fcluster_refused\x18\n" +
+	" \x01(\bH\x00R\x0eclusterRefused\x88\x01\x01B\x12\n" +
+	"\x10_cluster_refusedB,Z*github.com/isthmus-dns/isthmus/tunnel/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once
@@ -372,6 +384,7 @@ func file_tunnel_proto_init() {
 	if File_tunnel_proto != nil {
 		return
 	}
+	file_tunnel_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
