@@ -144,3 +144,14 @@ func FuzzOpening(f *testing.F) {
 		require.Equal(t, forwardedPrefix+string(first[:len(first)-w.r.Len()]), string(got))
 	})
 }
+
+func TestReplyRefusesCertificate(t *testing.T) {
+	for reply, want := range map[helloReply]bool{
+		{code: codeCertificate, reason: "no"}:                        true,
+		{code: codeRefused, reason: "certificate names cluster a"}:   true,
+		{code: codeRefused, reason: "too many streams"}:              false,
+		{code: codeOK, reason: "duplicate certificate.example:7946"}: false,
+	} {
+		require.Equal(t, want, reply.refusesCertificate(), reply)
+	}
+}

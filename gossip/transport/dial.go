@@ -195,7 +195,7 @@ func (t *Transport) sendHello(secured net.Conn, to gossip.Peer, k kind) (name st
 		return "", finding.New(finding.CertificateRefused, "answered by %s with a certificate of cluster %s", reply.name, id.Cluster)
 	case reply.code == codeSelf:
 		return "", gossip.ErrSelf
-	case reply.code != codeOK && strings.Contains(reply.reason, "certificate"): // c04442a2 has no code for this cause either
+	case reply.refusesCertificate():
 		return "", finding.New(finding.CertificateRefused, "refused by %s: %s", reply.name, reply.reason)
 	case reply.code != codeOK:
 		return "", fmt.Errorf("refused by %s: %s", reply.name, reply.reason)

@@ -47,7 +47,7 @@ func (k kind) String() string {
 	case kindStream:
 		return "stream"
 	case kindIdentify:
-		return "ask" // c04442a2 has this label in isthmus_transport_dials_total, so it must stay
+		return "ask" // users match this label of isthmus_transport_dials_total
 	}
 	return fmt.Sprintf("kind %d", byte(k))
 }
@@ -55,10 +55,12 @@ func (k kind) String() string {
 // code is the status of a helloReply.
 type code byte
 
+// A dialer takes a code that it does not know for a refusal.
 const (
-	codeOK      code = 0
-	codeRefused code = 1
-	codeSelf    code = 2 // the dialer has dialed itself
+	codeOK          code = 0
+	codeRefused     code = 1
+	codeSelf        code = 2 // the dialer has dialed itself
+	codeCertificate code = 3 // the dialer's certificate does not allow its hello
 )
 
 var errHello = errors.New("hello is malformed")
@@ -131,6 +133,12 @@ type helloReply struct {
 	// reason says why the connection is refused. With codeOK it is empty, or warns the dialer that another process uses
 	// its member name (see DuplicateDetector).
 	reason string
+}
+
+// refusesCertificate reports whether a reply refuses the dialer's certificate. 4da71871 says so only in the reason, and needs the
+// word "certificate" in ours.
+func (r helloReply) refusesCertificate() bool {
+	return r.code == codeCertificate || (r.code == codeRefused && strings.Contains(r.reason, "certificate"))
 }
 
 func (r helloReply) encode() []byte {

@@ -98,7 +98,7 @@ func TestStrangersStayOutside(t *testing.T) {
 			if err := conn.Handshake(); err == nil { // TLS 1.3: the server looks later
 				_, _ = conn.Write(hello{kind: kindPackets, from: "w0.west"}.encode())
 				a, err := readHelloReply(conn)
-				require.True(t, err != nil || a.code == codeRefused)
+				require.True(t, err != nil || a.code == codeCertificate)
 			}
 			east.refusedFor(t, c.reason, before+1)
 		})

@@ -43,6 +43,12 @@ func reasonOf(err error) string {
 	return refusedTLS
 }
 
+// isAboutCertificate reports whether a hello is refused because the peer's certificate has another role or name.
+func isAboutCertificate(err error) bool {
+	reason := reasonOf(err)
+	return reason == refusedRole || reason == refusedName
+}
+
 // reportRefusal counts and logs a refused connection, and keeps a refused certificate for Findings. The caller closes the
 // connection.
 func (t *Transport) reportRefusal(from net.Addr, reason string, err error) {

@@ -170,6 +170,9 @@ func (t *Transport) answerHello(c *conn, in inbound) (hello, error) {
 		reply.reason = t.checkDuplicate(c, h) // only a notice, if another process uses the peer's name
 	case errors.Is(err, gossip.ErrSelf):
 		reply.code = codeSelf
+	case isAboutCertificate(err):
+		reply.code = codeCertificate
+		reply.reason = err.Error()
 	default:
 		reply.code = codeRefused
 		reply.reason = err.Error()

@@ -181,18 +181,19 @@ func TestHelloRefused(t *testing.T) {
 		hello  []byte
 		want   string
 		reason string
+		code   code
 	}{
 		{
 			"name of another cluster", west, hello{kind: kindPackets, from: "w0.central"}.encode(),
-			"certificate names cluster west, member name w0.central says central", refusedName,
+			"certificate names cluster west, member name w0.central says central", refusedName, codeCertificate,
 		},
 		{
 			"agent", identity(t, prod, "west", trust.Agent), hello{kind: kindPackets, from: "w0.west"}.encode(),
-			"only watchers gossip", refusedRole,
+			"only watchers gossip", refusedRole, codeCertificate,
 		},
-		{"no member name", west, hello{kind: kindPackets, from: "west"}.encode(), "malformed", refusedHello},
-		{"unknown kind", west, hello{kind: 9, from: "w0.west"}.encode(), "unknown kind 9", refusedHello},
-		{"something else", west, []byte("GET / HTTP/1.1\r\nHost: east\r\n\r\n"), "does not begin", refusedHello},
+		{"no member name", west, hello{kind: kindPackets, from: "west"}.encode(), "malformed", refusedHello, codeRefused},
+		{"unknown kind", west, hello{kind: 9, from: "w0.west"}.encode(), "unknown kind 9", refusedHello, codeRefused},
+		{"something else", west, []byte("GET / HTTP/1.1\r\nHost: east\r\n\r\n"), "does not begin", refusedHello, codeRefused},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before := east.refusals(t, c.reason)
@@ -203,7 +204,8 @@ func TestHelloRefused(t *testing.T) {
 			require.NoError(t, err)
 			a, err := readHelloReply(conn)
 			require.NoError(t, err)
-			require.Equal(t, codeRefused, a.code)
+			require.Equal(t, c.code, a.code)
+			require.Equal(t, c.code == codeCertificate, strings.Contains(a.reason, "certificate"), "4da71871 reads only the reason")
 			require.Equal(t, "w0.east", a.name)
 			require.Contains(t, a.reason, c.want)
 			requireClosed(t, conn)
