@@ -235,7 +235,7 @@ func TestGossipServiceTargetPorts(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[string][]string{"gossip": {"isthmus-watcher-x"}, "tunnel": {"isthmus-tunnel-x"}}, lead)
-	require.Equal(t, "gossip", entrance.Spec.Ports[0].Name, "c04442a2 takes the first for the watchers'")
+	require.Equal(t, "gossip", entrance.Spec.Ports[0].Name, "watchers advertise the first port")
 }
 
 // TestChartRollsPods checks that a configuration change changes the Pod template.

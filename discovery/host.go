@@ -200,7 +200,7 @@ func (h *hostTable) apply(cluster string, u *Update) {
 // each watcher makes a [SightingReport] from its checks, which travels in its cluster's part, and name servers combine the
 // reports with their own checks.
 
-// The limits of a SightingReport. With them, it fits the 16 KiB that watchers, including those of c04442a2, accept of an item.
+// The limits of a SightingReport. With them, it fits the 16 KiB that watchers accept of an item.
 const (
 	MaxSightedClusters = 32
 	MaxSightings       = 256

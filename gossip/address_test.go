@@ -62,7 +62,7 @@ func TestAddressesAreAnnounced(t *testing.T) {
 	})
 }
 
-// TestMetadataSize: c04442a2 refuses a member with more than 64 bytes.
+// TestMetadataSize: peers refuse a member with more than 64 bytes.
 func TestMetadataSize(t *testing.T) {
 	var many []netip.AddrPort
 	for i := range maxSeedAddrs {

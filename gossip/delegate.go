@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxMeta bounds a member's metadata, which has its alternate addresses. Do not raise it: c04442a2 refuses a
+	// maxMeta bounds a member's metadata, which has its alternate addresses. Do not raise it: peers refuse a
 	// member that has more.
 	maxMeta = 64
 

@@ -241,7 +241,7 @@ func (s *siblings) isSelf(at netip.AddrPort) bool {
 }
 
 const (
-	// attachedMetric shows to which relays a tunnel is attached. Keep its name: a sibling of c04442a2 reads and serves it.
+	// attachedMetric shows to which relays a tunnel is attached. Keep its name: a sibling of another version reads and serves it.
 	attachedMetric = "isthmus_relay_attached"
 	// maxMetricsBytes is how much of a sibling's /metrics is read. attachedMetric comes far earlier: metrics are sorted by name,
 	// and those with many series begin with isthmus_tunnel.

@@ -247,7 +247,7 @@ func validNamespaces(names []string) error {
 	return nil
 }
 
-// newHello returns the server and client of the connectivity test. The connect of c04442a2 and newer ones run it
+// newHello returns the server and client of the connectivity test. The connect of other versions also runs it
 // in Pods, so its flags and output must stay compatible.
 func newHello() *cobra.Command {
 	var name string

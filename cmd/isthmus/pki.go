@@ -105,7 +105,7 @@ func newPKISecrets() *cobra.Command {
 	return cmd
 }
 
-// localPKI is used if it has a CA. Stored data: up to c04442a2, it is the default of --dir.
+// localPKI is used if it has a CA. Stored data: users have CAs there that `isthmus pki init` has created without --dir.
 const localPKI pki.Dir = "pki"
 
 func pkiDirFlag(cmd *cobra.Command, dir *string) {

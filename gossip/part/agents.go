@@ -11,9 +11,9 @@ import (
 )
 
 // A watcher sends the import rules to the agents of its cluster. A newer watcher may have rules that its agents do not
-// know, so the rules are sent twice: completely as JSON, and in protobuf fields, on which agents fall back, also those of
-// c04442a2. The fields never accept more than the JSON. The exception is a pattern of Allow or Deny that an agent cannot
-// parse: see decodeImportFields.
+// know, so the rules are sent twice: completely as JSON, and in protobuf fields, on which agents fall back. The fields
+// never accept more than the JSON. The exception is a pattern of Allow or Deny that an agent cannot parse: see
+// decodeImportFields.
 
 // maxImportJSON bounds the JSON form, in bytes. A longer one would not fit in a message, so only the fields are sent.
 const maxImportJSON = 256 << 10
@@ -41,7 +41,7 @@ func encodeRule(r ImportRule) *wire.ImportRule {
 	}
 
 	// This guards against a field that is added to ImportRule, but not to the protobuf form. Such a field stays set in rest.
-	// An agent that falls back on the fields, as c04442a2 would, could not apply that restriction, so it must accept nothing.
+	// An agent that falls back on the fields could not apply that restriction, so it must accept nothing.
 	rest := r
 	rest.Clusters, rest.Namespaces, rest.Services, rest.Bytes, rest.NoAliases = nil, nil, 0, 0, false
 	if !reflect.ValueOf(rest).IsZero() {

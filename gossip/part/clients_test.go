@@ -93,7 +93,7 @@ func TestTunnelledService(t *testing.T) {
 	require.Empty(t, c.AccessTo(s))
 }
 
-// TestPlaceholdersAreRead decodes records as c04442a2 sends and stores them. Encoding the result gives the rules in clients alone.
+// TestPlaceholdersAreRead decodes stored records that have client_rules. Encoding the result gives the rules in clients alone.
 func TestPlaceholdersAreRead(t *testing.T) {
 	for name, tt := range map[string]struct {
 		clients, clientRules []string

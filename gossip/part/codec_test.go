@@ -119,7 +119,7 @@ func TestWithdrawn(t *testing.T) {
 	}
 }
 
-// TestDrainedCounts reads a record of c04442a2 in which a drained service has its endpoints in drained_counts.
+// TestDrainedCounts reads a stored record in which a drained service has its endpoints in drained_counts.
 func TestDrainedCounts(t *testing.T) {
 	record, err := proto.Marshal(&wire.Service{
 		Namespace: "production", Name: "user", Kind: 1, Drained: true, DrainedCounts: []*wire.ZoneCount{{Zone: "a", Ready: 2, Total: 3}},

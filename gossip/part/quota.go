@@ -38,8 +38,8 @@ const (
 // about 10,000 hosts.
 const hostReserveDivisor = 4
 
-// chargedEndpointBytes is the most that one service's endpoints count towards the limit of bytes. c04442a2 has the same
-// cap. Without it, an upgrade could push a remote cluster's unchanged services over that limit.
+// chargedEndpointBytes is the most that one service's endpoints count towards the limit of bytes. All versions must have
+// the same cap, or an upgrade could push a remote cluster's unchanged services over that limit.
 // The limit of memory counts all endpoints.
 const chargedEndpointBytes = 8 << 10
 

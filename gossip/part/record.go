@@ -103,8 +103,8 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 }
 
 func (d *decoder) service(w *wire.Service) *discovery.Service {
-	// Stored data: builds up to c04442a2 may put the rules into client_rules, and c04442a2 also sends that. clients then has
-	// only the rules for whole clusters, the placeholder "isthmus-no-cluster", or nothing.
+	// Stored data: a record may have its rules in client_rules. clients then has only the rules for whole clusters, the
+	// placeholder "isthmus-no-cluster", or nothing.
 	clients := w.Clients
 	if len(w.ClientRules) > 0 {
 		clients = w.ClientRules
@@ -150,8 +150,8 @@ func (d *decoder) service(w *wire.Service) *discovery.Service {
 		s.Withdrawn = true
 	}
 
-	// Stored data: builds up to c04442a2 name the placeholder set "isthmus-tunnel" for a service behind the tunnel, and may
-	// move the counts of a drained service to drained_counts. c04442a2 also sends both.
+	// Stored data: a service behind the tunnel may name the placeholder set "isthmus-tunnel", and a drained service may have
+	// its counts in drained_counts.
 	if s.Tunnel {
 		s.GatewaySet, s.Gateways = "", nil
 	}

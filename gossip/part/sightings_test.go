@@ -36,7 +36,7 @@ func sightingsItem(t testing.TB, report discovery.SightingReport) []part.Item {
 func TestSightingsRecord(t *testing.T) {
 	want := longReport(discovery.MaxSightings)
 	items := sightingsItem(t, want)
-	require.LessOrEqual(t, len(items[0].Value), 16<<10, "c04442a2 does not decode a longer item")
+	require.LessOrEqual(t, len(items[0].Value), 16<<10, "peers do not decode a longer item")
 
 	p := parttest.Records(t, parttest.Service("web", 1)).With(items, nil)
 	require.Equal(t, 1, p.Services())

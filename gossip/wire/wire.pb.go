@@ -98,7 +98,7 @@ type Cluster struct {
 	ServiceCidrs [][]byte               `protobuf:"bytes,6,rep,name=service_cidrs,json=serviceCidrs,proto3" json:"service_cidrs,omitempty"`
 	GatewaySets  []*GatewaySet          `protobuf:"bytes,7,rep,name=gateway_sets,json=gatewaySets,proto3" json:"gateway_sets,omitempty"`
 	Version      string                 `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`   // of the program that wrote this record
-	Features     []string               `protobuf:"bytes,9,rep,name=features,proto3" json:"features,omitempty"` // what that program supports; c04442a2 needs its nine names
+	Features     []string               `protobuf:"bytes,9,rep,name=features,proto3" json:"features,omitempty"` // what that program supports: see discovery.Features
 	// The owner wants no clients from anywhere while another cluster can serve.
 	Drained bool       `protobuf:"varint,10,opt,name=drained,proto3" json:"drained,omitempty"`
 	Tunnel  []*Gateway `protobuf:"bytes,11,rep,name=tunnel,proto3" json:"tunnel,omitempty"` // where other clusters' tunnels reach this one's
@@ -528,7 +528,7 @@ type Service struct {
 	ExportedAt     int64                  `protobuf:"varint,13,opt,name=exported_at,json=exportedAt,proto3" json:"exported_at,omitempty"` // Unix seconds
 	Imported       *Imported              `protobuf:"bytes,14,opt,name=imported,proto3" json:"imported,omitempty"`
 	Drained        bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"` // as Cluster.drained, for this service alone
-	// Replaces counts, if present. Stored data: builds up to c04442a2 may write it for a drained service.
+	// Replaces counts, if present. Stored data: the record of a drained service may have it. It is not written.
 	DrainedCounts []*ZoneCount `protobuf:"bytes,16,rep,name=drained_counts,json=drainedCounts,proto3" json:"drained_counts,omitempty"`
 	// Other clusters reach it through the cluster's tunnel, and in no other way. So it has no gateways.
 	Tunnel bool `protobuf:"varint,17,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
@@ -537,7 +537,7 @@ type Service struct {
 	ProxyProtocol bool     `protobuf:"varint,19,opt,name=proxy_protocol,json=proxyProtocol,proto3" json:"proxy_protocol,omitempty"` // its server gets the client's address by the PROXY protocol, version 2
 	// It is moving between a gateway and the tunnel, and both work. Importers keep its virtual IP at their tunnel.
 	Switching bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
-	// Replaces clients, if present. Stored data: builds up to c04442a2 write it for narrow rules, and in audit mode.
+	// Replaces clients, if present. Stored data: a record with narrow rules, or in audit mode, may have it. It is not written.
 	ClientRules     []string     `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
 	CheckLocal      bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"`      // the rules also apply to local clients that come through the tunnel
 	Audit           bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                                  // clients that match no rule are not refused
@@ -1847,7 +1847,7 @@ type Head struct {
 	Leaderless bool `protobuf:"varint,14,opt,name=leaderless,proto3" json:"leaderless,omitempty"`
 	// Tells apart clusters that declare the same uid, as in Cluster. It counts only with tenure.
 	Instance string `protobuf:"bytes,15,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The epoch in which this instance took the name. c04442a2 needs it to tell twins apart. Stored data: the heads of early
+	// The epoch in which this instance took the name. Peers need it to tell twins apart. Stored data: the heads of early
 	// builds have 0, and the higher epoch wins.
 	Tenure        uint64 `protobuf:"varint,16,opt,name=tenure,proto3" json:"tenure,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4097,7 +4097,7 @@ type GatewayStates struct {
 	// already has states keeps them.
 	Preliminary bool `protobuf:"varint,3,opt,name=preliminary,proto3" json:"preliminary,omitempty"`
 	// The watcher sends a verdict for each cluster that it knows. An agent then keeps the failures that an earlier watcher has
-	// found, until this one has checked them. Without it, an agent drops all verdicts, also one of c04442a2.
+	// found, until this one has checked them. Without it, an agent drops all verdicts.
 	HasVerdicts bool `protobuf:"varint,4,opt,name=has_verdicts,json=hasVerdicts,proto3" json:"has_verdicts,omitempty"`
 	// The first remote clusters are arriving. An export is usable before its first check, unless that has failed.
 	Joining       bool `protobuf:"varint,5,opt,name=joining,proto3" json:"joining,omitempty"`
@@ -5005,7 +5005,7 @@ type Viewer struct {
 	// one, separated by spaces; at most 64 KiB.
 	Taken                 string  `protobuf:"bytes,8,opt,name=taken,proto3" json:"taken,omitempty"`
 	RequireTunnel         bool    `protobuf:"varint,9,opt,name=require_tunnel,json=requireTunnel,proto3" json:"require_tunnel,omitempty"`                            // security.requireTunnel
-	Access                *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                                               // c04442a2 needs it in each message. Stored data: the snapshots of early builds lack it
+	Access                *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                                               // agents need it in each message. Stored data: the snapshots of early builds lack it
 	CloseDenied           bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`                                 // security.closeDenied
 	AccessLog             string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`                                        // security.accessLog
 	KeepIdentitiesSeconds uint32  `protobuf:"varint,13,opt,name=keep_identities_seconds,json=keepIdentitiesSeconds,proto3" json:"keep_identities_seconds,omitempty"` // security.keepIdentities; 0: the default

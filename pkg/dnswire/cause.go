@@ -8,7 +8,7 @@ import (
 
 // This file reads the Extended DNS Errors (RFC 8914) by which agents explain their replies. It sends no query.
 
-// CauseNoWatcher marks each reply of an agent that serves its last known table. The programs of c04442a2 send and match this text.
+// CauseNoWatcher marks each reply of an agent that serves its last known table. Keep the text: other versions send and match it.
 const CauseNoWatcher = "no watcher connected"
 
 // CauseLoopback says why a client on another machine gets no address for a cluster behind the tunnel, and LoopbackRemedy

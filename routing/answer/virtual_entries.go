@@ -18,7 +18,7 @@ import (
 // The table's entry of the service is narrowed to that part, so that [Decider.Decide] can treat the part like a service
 // of its own.
 
-// MaxMemberKey is the longest key of a virtual IP. Agents and tunnels, including those of c04442a2, ignore longer ones.
+// MaxMemberKey is the longest key of a virtual IP. Agents and tunnels ignore longer ones.
 const MaxMemberKey = 2*discovery.MaxLabel + 1
 
 // AllClusters takes the place of a cluster in [ClusterKey] for a virtual IP that routes to all clusters, including the local one.

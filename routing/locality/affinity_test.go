@@ -145,7 +145,7 @@ func TestClientHash(t *testing.T) {
 	require.NotEqual(t, hash("2001:db8::1"), hash("2001:db8::2"), "two Pods of a node's /64")
 	require.NotEqual(t, hash("2001:db8:0:1::1"), hash("2001:db8:0:2::1"))
 	locality.ClientHash(netip.Addr{}) // a client without address doesn't panic
-	// All agents, including those of c04442a2, send a client to the same cluster. The
+	// The agents of all versions send a client to the same cluster. The
 	// numbers are from another implementation of SplitMix64.
 	require.Equal(t, uint64(0x9f648f1934c1e424), hash("10.0.0.1"))
 	require.Equal(t, uint64(0x4de897d954fd23d5), hash("2001:db8::1"))

@@ -14,8 +14,8 @@ import (
 //
 // Package answer fills in the [Shares], package virtual plans the addresses, and package status reports the weights that are lost.
 
-// A key is CLUSTER.-.NAME.NAMESPACE. No cluster is named "-", so it differs from the key of a member. The programs of c04442a2 use
-// the same form, and the name of the virtual IP's Service derives from it.
+// A key is CLUSTER.-.NAME.NAMESPACE. No cluster is named "-", so it differs from the key of a member. Keep the form: other
+// versions read it, and the name of the virtual IP's Service derives from it.
 const separator = ".-."
 
 // ShareKey returns the key of a cluster's share IP among the virtual IPs.

@@ -2,7 +2,7 @@
 // the sums and rates that watchers make of it.
 //
 // It does not know how the tunnel finds these facts, or what follows from them. Package tunnel serves them, and
-// internal/status/collector reads them. Keep the routes and fields: watchers and Pods of c04442a2 use them during an upgrade.
+// internal/status/collector reads them. Keep the routes and fields: watchers and Pods of another version use them during an upgrade.
 package report
 
 import (

@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
-// These commands run in Pods, as does `hello`. The binary there may be c04442a2 or newer than this one,
-// so they are a protocol: the commands, flags and JSON fields that c04442a2 uses must keep working.
+// These commands run in Pods, as does `hello`. The binary there may be older or newer than this one,
+// so they are a protocol: the commands, flags and JSON fields that the previous release uses must keep working.
 var (
 	statusCommand = []string{"/isthmus", "status", "-o", "json"}                                 // prints an api.Status
 	retireCommand = []string{"/isthmus", "retire", "--force", "-c", "/etc/isthmus/watcher.yaml"} // and CLUSTER, --watcher ADDRESS …

@@ -32,7 +32,7 @@ func TestSecurityDefaults(t *testing.T) {
 	trusting.TrustedNamespaces = []string{"infra"}
 	lenient.CloseDenied = false
 
-	// What c04442a2 has stored.
+	// Stored states, some of which have a section `security` in chosen.yaml.
 	allOff := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
 	chosenOff := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: false}}"}
 	chosenOn := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true}}"}

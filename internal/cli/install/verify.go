@@ -78,7 +78,7 @@ spec:
         - name: hello
           image: IMAGE
           args: [hello, --name, CLUSTER]
-          env: [{name: AGENTS_NAMESPACE, value: OWN_NAMESPACE}] # not a flag, which the image of c04442a2 would refuse
+          env: [{name: AGENTS_NAMESPACE, value: OWN_NAMESPACE}] # not a flag, which an older image would refuse
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
           livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 128Mi}} # the server and a client

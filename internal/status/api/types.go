@@ -168,7 +168,7 @@ type Cluster struct {
 	Locality string `json:"locality,omitempty"`
 	// Version is that of the watcher that publishes. Stored data: the records of early builds have none.
 	Version string `json:"version,omitempty"`
-	// Features are what the cluster supports. The CLI of c04442a2 needs them, for example to drain a cluster.
+	// Features are what the cluster supports.
 	Features []string `json:"features,omitempty"`
 	// Via are the relays of a private cluster, and Relay reports that it is one.
 	Via   []string `json:"via,omitempty"`

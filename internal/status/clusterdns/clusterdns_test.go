@@ -64,7 +64,7 @@ func soa(server string, serial uint32) func(*dns.Msg) {
 	}
 }
 
-// What agents answer, also those of c04442a2, fresh whatever the test's clock says, and as a cache keeps it.
+// What agents answer, fresh whatever the test's clock says, and as a cache keeps it.
 var (
 	agents = soa("ns.dns.ZONE", math.MaxInt32)
 	cached = soa("ns.dns.ZONE", 1)

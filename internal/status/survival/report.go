@@ -37,7 +37,7 @@ type Page struct {
 	Remaining int `json:"remaining"`
 	// Next continues after this page, as the parameter "after"; empty on the last one.
 	Next string `json:"next,omitempty"`
-	// Routed confirms the parameter "routed". Without it, the CLI of c04442a2 refuses `isthmus failover enable --routed`.
+	// Routed confirms the parameter "routed".
 	Routed bool `json:"routed,omitempty"`
 }
 

@@ -23,7 +23,8 @@ func heldRecord(publishedValue, desiredValue []byte) []byte {
 		return nil
 	}
 
-	// The rules for clients follow the source. If c04442a2 has published the record, its client_rules would override them.
+	// The rules for clients follow the source. Stored data: a peer's archive can return a record of the local cluster that has
+	// client_rules, which would override them.
 	held := proto.CloneOf(published)
 	if desiredValue != nil {
 		held.Clients = desired.Clients

@@ -100,7 +100,7 @@ func TestHeldRecordHasTheFlag(t *testing.T) {
 	require.True(t, held.GetWithdrawn())
 }
 
-// TestHeldRecordDropsClientRules: the client_rules of a record that c04442a2 has published must not outlast a restriction.
+// TestHeldRecordDropsClientRules: the client_rules of a stored record must not outlast a restriction.
 func TestHeldRecordDropsClientRules(t *testing.T) {
 	published, err := proto.Marshal(&wire.Service{
 		Namespace: "shop", Name: "db", Kind: 1, Clients: []string{"north"}, ClientRules: []string{"north", "west/shop"},

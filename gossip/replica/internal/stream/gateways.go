@@ -28,7 +28,7 @@ import (
 //
 //	Clusters         health, by cluster            replaced for each cluster in the message
 //	Hosts            resolved names, by cluster    merged: a name that the message lacks keeps its addresses
-//	Verdicts         by cluster                    see inheritedVerdicts; cleared if HasVerdicts is unset, also by c04442a2
+//	Verdicts         by cluster                    see inheritedVerdicts; cleared if HasVerdicts is unset
 //	Virtual, Ports   virtual IPs                   kept: they have their own message
 //
 // A message usually has only the clusters that have changed. One that is marked as whole first clears the health of all.

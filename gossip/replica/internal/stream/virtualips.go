@@ -43,7 +43,7 @@ func (s *Service) SetVirtualIPs(addrs map[discovery.Key][]netip.Addr, ports map[
 	s.updates.add(virtualIPsMessage(&states, before))
 }
 
-// validVirtualIPs leaves out the services that agents do not accept, also those of c04442a2. They skip a name
+// validVirtualIPs leaves out the services that agents do not accept. They skip a name
 // that is too long, and refuse the whole message for one service beyond the limit.
 func validVirtualIPs[T any](all map[discovery.Key][]T, log *slog.Logger) map[discovery.Key][]T {
 	var valid []discovery.Key

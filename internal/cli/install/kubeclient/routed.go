@@ -45,7 +45,7 @@ func (c *Cluster) RefuseWhileRouted(ctx context.Context, action string) error {
 }
 
 // rollbackEnv has the `helm rollback` to the revision that rendered the hook, which Helm may have pruned after a rollback. It is no flag,
-// because the chart may run the image of c04442a2, which would refuse one.
+// because the chart may run an older image, which would refuse an unknown flag.
 const rollbackEnv = "ISTHMUS_HELM_ROLLBACK"
 
 // RefuseUninstall is RefuseWhileRouted for the chart's hook, which runs in a Pod. Helm stores the status uninstalling before it runs the
