@@ -31,14 +31,19 @@ type Authority struct {
 	key        *ecdsa.PrivateKey
 }
 
-// NewAuthority creates a root CA for a clusterset (a SPIFFE trust domain name).
+// NewAuthority creates a root CA for a clusterset (a SPIFFE trust domain name). Its key is on the curve P-384.
 func NewAuthority(clusterset string) (*Authority, error) {
+	return NewAuthorityOn(elliptic.P384(), clusterset)
+}
+
+// NewAuthorityOn is like NewAuthority, with a key on the given curve.
+func NewAuthorityOn(curve elliptic.Curve, clusterset string) (*Authority, error) {
 	td, err := spiffeid.TrustDomainFromString(clusterset)
 	if err != nil {
 		return nil, fmt.Errorf("clusterset %q: %w", clusterset, err)
 	}
 
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, err := ecdsa.GenerateKey(curve, rand.Reader)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +131,9 @@ func (a *Authority) issue(id ID, lifetime time.Duration, markers ...string) (cer
 	if err != nil {
 		return nil, nil, err
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+
+	// A stronger key than the root's would cost more, and protect no better.
+	key, err := ecdsa.GenerateKey(a.key.Curve, rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}

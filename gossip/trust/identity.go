@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"crypto/elliptic"
 	"crypto/x509"
 	"fmt"
 	"sync/atomic"
@@ -53,7 +54,7 @@ func Load(files Files, clusterset string) (*Identity, error) {
 // Insecure returns an identity for plaintext connections. Messages are signed with a throwaway key, and any
 // self-consistent signature is accepted: any client that reaches the port can publish for any cluster.
 func Insecure(id ID) (*Identity, error) {
-	authority, err := NewAuthority(id.Clusterset)
+	authority, err := NewAuthorityOn(elliptic.P256(), id.Clusterset) // the signatures prove nothing, so they may as well be cheap
 	if err != nil {
 		return nil, err
 	}

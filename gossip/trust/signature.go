@@ -90,7 +90,7 @@ func (i *Identity) Verify(message []byte, s Signature) (*Signer, error) {
 
 // recentlyVerified caches hashes of valid signatures, each together with its certificate and message. A hash has one
 // possible slot, and overwrites what is there. The cache is global, because several roles can run in one process. They
-// all check the same signatures, which takes 0.1 ms each time.
+// all check the same signatures, which takes almost 1 ms each time with P-384.
 var recentlyVerified [1 << 12]atomic.Pointer[[sha256.Size]byte]
 
 // verifyCached is like verify, but skips the work if this process has recently verified the same signature.
@@ -123,7 +123,8 @@ func (s *Signer) verify(message, sig []byte) bool {
 	return false
 }
 
-// digestFor returns what a key of this type signs: the hash of the message or, for Ed25519, the message itself.
+// digestFor returns what a key of this type signs: the hash of the message or, for Ed25519, the message itself. Peers
+// verify with SHA-256 on every curve, so another hash would need a new feature.
 func digestFor(public crypto.PublicKey, message []byte) ([]byte, crypto.SignerOpts) {
 	if _, ok := public.(ed25519.PublicKey); ok {
 		return message, crypto.Hash(0)

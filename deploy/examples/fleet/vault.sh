@@ -14,7 +14,7 @@ init:2)
 cluster:4)
   id=spiffe://$2/cluster/$3
   vault write "isthmus/roles/$3" allowed_uri_sans="$id/watcher,$id/agent,$id/tunnel" \
-    key_type=ec key_bits=256 cn_validations=disabled allow_localhost=false allow_ip_sans=false max_ttl=720h
+    key_type=ec key_bits=384 cn_validations=disabled allow_localhost=false allow_ip_sans=false max_ttl=720h
   echo "path \"isthmus/sign/$3\" { capabilities = [\"update\"] }" | vault policy write "isthmus-$3" -
   vault read "sys/auth/$3" >/dev/null 2>&1 || vault auth enable -path="$3" jwt
   vault write "auth/$3/config" "$4"

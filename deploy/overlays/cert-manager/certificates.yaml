@@ -20,7 +20,7 @@ spec:
   usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
-    size: 256
+    size: 384
     rotationPolicy: Always
   # Certificates are reloaded without a restart, so a short lifetime is free. A failed renewal leaves ten days
   # to react.
@@ -47,7 +47,7 @@ spec:
   usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
-    size: 256
+    size: 384
     rotationPolicy: Always
   # Certificates are reloaded without a restart, so a short lifetime is free. A failed renewal leaves ten days
   # to react.
@@ -74,7 +74,7 @@ spec:
   usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
-    size: 256
+    size: 384
     rotationPolicy: Always
   # Certificates are reloaded without a restart, so a short lifetime is free. A failed renewal leaves ten days
   # to react.
