@@ -45,6 +45,10 @@ func (f Files) load(clusterset string) (*material, error) {
 		problem := strings.TrimPrefix(err.Error(), "x509svid: ")
 		return nil, fmt.Errorf("%s with key %s: %s; reissue both, for example with `isthmus pki issue`", f.Cert, f.Key, problem)
 	}
+	if err := checkKey(svid.Certificates[0], key); err != nil {
+		return nil, fmt.Errorf("%s: %w", f.Key, err)
+	}
+
 	trustDomain := svid.ID.TrustDomain()
 	if clusterset != "" && trustDomain.Name() != clusterset {
 		return nil, fmt.Errorf("%s: names clusterset %q, but the configuration says %q; use a certificate issued for it",

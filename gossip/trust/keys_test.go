@@ -1,11 +1,17 @@
 package trust_test
 
 import (
+	"crypto"
 	"crypto/ecdsa"
+	"crypto/ed25519"
 	"crypto/elliptic"
+	"crypto/mldsa"
+	"crypto/rand"
+	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -43,6 +49,59 @@ func TestCertificateHasCurveOfRoot(t *testing.T) {
 			key, digest := publicKeyOf(t, signature.Chain[0]), sha256.Sum256([]byte("head"))
 			require.Equal(t, curve, key.Curve)
 			require.True(t, ecdsa.VerifyASN1(key, digest[:], signature.Sig))
+		})
+	}
+}
+
+// loadWithKey loads a certificate of another CA for a key.
+func loadWithKey(t *testing.T, key crypto.Signer) (*trust.Identity, error) {
+	t.Helper()
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	require.NoError(t, err)
+	v := issueWith(t, key, "PRIVATE KEY", der)
+	return loadTexts(t, v.leaf+v.intermediate, v.key, v.root)
+}
+
+// TestKeyKinds: a key is either refused when it is loaded, or it works in handshakes and for heads.
+func TestKeyKinds(t *testing.T) {
+	onCurve := func(curve elliptic.Curve) func() (crypto.Signer, error) {
+		return func() (crypto.Signer, error) { return ecdsa.GenerateKey(curve, rand.Reader) }
+	}
+	newEd25519 := func() (crypto.Signer, error) {
+		_, key, err := ed25519.GenerateKey(rand.Reader)
+		return key, err
+	}
+
+	for kind, tt := range map[string]struct {
+		generate   func() (crypto.Signer, error)
+		isAccepted bool
+	}{
+		"P-224":   {onCurve(elliptic.P224()), false},
+		"P-256":   {onCurve(elliptic.P256()), true},
+		"P-384":   {onCurve(elliptic.P384()), true},
+		"P-521":   {onCurve(elliptic.P521()), true},
+		"Ed25519": {newEd25519, true},
+		"RSA":     {func() (crypto.Signer, error) { return rsa.GenerateKey(rand.Reader, 2048) }, true},
+		"ML-DSA":  {func() (crypto.Signer, error) { return mldsa.GenerateKey(mldsa.MLDSA44()) }, false},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			key, err := tt.generate()
+			require.NoError(t, err)
+
+			identity, err := loadWithKey(t, key)
+			if !tt.isAccepted {
+				require.ErrorContains(t, err, "tls.key: this "+kind+" key cannot sign")
+				require.ErrorContains(t, err, "ECDSA (P-384, P-521 or P-256), Ed25519 or RSA")
+				return
+			}
+			require.NoError(t, err)
+
+			_, serverErr, clientErr := handshake(t, identity.Server(nil), identity.Client(nil, "west"))
+			require.NoError(t, errors.Join(serverErr, clientErr))
+			signature, err := identity.Sign([]byte("head"))
+			require.NoError(t, err)
+			_, err = identity.Verify([]byte("head"), signature)
+			require.NoError(t, err)
 		})
 	}
 }

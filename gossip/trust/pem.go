@@ -112,9 +112,8 @@ func parseKey(data []byte) (crypto.Signer, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if err != nil || !ok {
-		return nil, fmt.Errorf(
-			"%q is damaged or of a kind that is not supported; want an ECDSA, Ed25519 or RSA key as openssl writes it",
-			block.Type)
+		return nil, fmt.Errorf("%q is damaged or of a kind that is not supported; want an %s key as openssl writes it",
+			block.Type, acceptedKeys)
 	}
 	return signer, nil
 }
