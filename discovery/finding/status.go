@@ -41,6 +41,7 @@ const (
 	CertificateExpiring Code = "CertificateExpiring"
 	CertificateRevoked  Code = "CertificateRevoked"
 	RevocationsActive   Code = "RevocationsActive"
+	WeakRootCA          Code = "WeakRootCA"
 )
 
 // Cluster DNS.

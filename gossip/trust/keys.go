@@ -53,3 +53,21 @@ func kindOf(cert *x509.Certificate) string {
 	}
 	return cert.PublicKeyAlgorithm.String()
 }
+
+// WeakRoot is a trusted CA whose key is of a kind that Go steers away from, and refuses with GODEBUG=tlsauth=no256ecc.
+type WeakRoot struct{ Subject, Kind string }
+
+// WeakRoots returns the trusted CAs that have a P-256 or Ed25519 key. Each can vouch for any cluster, whoever has issued our own
+// certificate.
+func (i *Identity) WeakRoots() (weak []WeakRoot) {
+	if i.plaintext {
+		return nil
+	}
+
+	for _, root := range i.current.Load().bundle.X509Authorities() {
+		if kind := kindOf(root); kind == "P-256" || kind == "Ed25519" {
+			weak = append(weak, WeakRoot{Subject: root.Subject.String(), Kind: kind})
+		}
+	}
+	return weak
+}

@@ -105,3 +105,19 @@ func TestKeyKinds(t *testing.T) {
 		})
 	}
 }
+
+func TestWeakRoots(t *testing.T) {
+	strong := catest.New(t, "prod")
+	weak, err := trust.NewAuthorityOn(elliptic.P256(), "prod")
+	require.NoError(t, err)
+	plaintext, err := trust.Insecure(trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher})
+	require.NoError(t, err)
+
+	require.Empty(t, catest.Identity(t, strong, "west", trust.Watcher).WeakRoots())
+	require.Empty(t, plaintext.WeakRoots())
+
+	inRotation := catest.Identity(t, strong, "west", trust.Watcher, weak).WeakRoots()
+	require.Len(t, inRotation, 1)
+	require.Equal(t, "P-256", inRotation[0].Kind)
+	require.Contains(t, inRotation[0].Subject, "prod root ")
+}

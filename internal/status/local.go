@@ -29,6 +29,13 @@ func (f *findings) checkCertificateRenewal() {
 	}
 }
 
+func (f *findings) checkRootKeys() {
+	for _, root := range f.state.WeakRoots {
+		f.note(finding.WeakRootCA, f.Cluster, "plan a rotation to P-384: see docs/certificates.md#rotate-the-root-ca",
+			"the root CA %q has a key of type %s, which still works but is no longer recommended", root.Subject, root.Kind)
+	}
+}
+
 // addressGracePeriod is how long a cloud may take to provision a load balancer or replace an API server, with a margin.
 const addressGracePeriod = 5 * time.Minute
 

@@ -68,6 +68,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkWeights,
 	(*findings).checkPublishedObjects,
 	(*findings).checkCertificateRenewal,
+	(*findings).checkRootKeys,
 	(*findings).checkConfig,
 	(*findings).findCauses,
 	(*findings).checkWithdrawals,

@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/policy"
 	"github.com/isthmus-dns/isthmus/failover"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
@@ -73,6 +74,8 @@ type State struct {
 	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
 	Revoked    []string
 	OwnRevoked error
+	// WeakRoots are the trusted CAs that should be replaced because of their keys.
+	WeakRoots []trust.WeakRoot
 	// Nodes says what is known about dead nodes.
 	Nodes kube.NodeHealth
 	// APIDownFor returns how long a remote cluster has said that its API server is unreachable, or 0. It may be nil.

@@ -164,6 +164,7 @@ func (w *Watcher) addCertificateStatus(s *status.State, c *config.Config) {
 	if !w.identity.Plaintext() {
 		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
 	}
+	s.WeakRoots = w.identity.WeakRoots()
 }
 
 func (w *Watcher) describeConfig(c *config.Config, last reloadResult) api.Config {
