@@ -20,7 +20,7 @@ const (
 	DuplicateMember    Code = "DuplicateMember"    // two live processes use one member name
 	ConnectTimeout     Code = "ConnectTimeout"     // a health check's SYN gets no answer
 	HandshakeTimeout   Code = "HandshakeTimeout"   // it connects, and its TLS handshake hangs
-	HandshakeFailed    Code = "HandshakeFailed"    // it connects, and the peer does not speak TLS or has another identity
+	HandshakeFailed    Code = "HandshakeFailed"    // TCP connects, and the TLS handshake with the intended peer fails
 	NoRoute            Code = "NoRoute"            // this machine cannot connect to an address
 	GatewayUnresolved  Code = "GatewayUnresolved"  // a gateway's host name has no address
 	RelayUnreachable   Code = "RelayUnreachable"   // a private cluster's watcher has no session with a relay

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/finding"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/exchange"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
 // This file connects the replica to the gossip layer, and reports problems with its connections.
@@ -109,10 +111,11 @@ func (r *Replica) relayFindings() (all []finding.Finding) {
 			severity = finding.Note
 		}
 
+		remedy := cmp.Or(trust.HandshakeRemedy(failure.Cause), "allow outbound TCP to the relay's address, and check `via` and `proxy`")
 		all = append(all, finding.Finding{
 			Code: finding.RelayUnreachable, Severity: severity, Subject: finding.Subject{Object: failure.Cluster},
 			Text:   fmt.Sprintf("relay %s is unreachable: %s", failure.Cluster, failure.Text),
-			Remedy: "allow outbound TCP to the relay's address, and check `via` and `proxy`. " + effect,
+			Remedy: remedy + ". " + effect,
 		})
 	}
 	return all

@@ -60,8 +60,12 @@ func (t *Transport) dial(ctx context.Context, to gossip.Peer, k kind) (dialed, e
 		return t.dialAddr(ctx, gossip.Peer{Name: to.Name, Addr: addr}, k)
 	})
 	t.recordDial(k, err)
+	wasCanceled := errors.Is(ctx.Err(), context.Canceled) // says nothing about the address
+	if !wasCanceled {
+		t.recordHandshake(gossip.ClusterOf(to.Name), err)
+	}
+
 	if err != nil {
-		wasCanceled := errors.Is(ctx.Err(), context.Canceled) // says nothing about the address
 		if isSibling && !wasCanceled {
 			t.siblings.forget(siblingAddr, err) // the next dial uses the advertised address
 		}
@@ -215,24 +219,14 @@ func describePeer(p gossip.Peer) string {
 	return p.Name + " at " + p.Addr
 }
 
-// explainHandshakeError marks TLS errors that an invalid certificate causes, and adds the remedy to an ALPN mismatch.
-// crypto/tls does not export its errors, so they are recognized by their text.
+// explainHandshakeError gives an error its code, and adds the remedy to an ALPN mismatch. crypto/tls does not export its alerts, so
+// that is recognized by its text.
 func explainHandshakeError(err error) error {
-	var refused *trust.RefusedError
-	if errors.As(err, &refused) {
-		if refused.Reason == trust.ReasonWrongIdentity || refused.Reason == trust.ReasonInvitation {
-			return refused // the certificate itself is valid
-		}
-		return finding.New(finding.CertificateRefused, "%w", refused)
+	if isTLSAlert(err) && strings.Contains(err.Error(), "no application protocol") { // RFC 7301 section 3.2
+		err = fmt.Errorf("peer is no watcher, or runs a newer version, which does not speak %s any more: then upgrade this cluster (%w)",
+			ProtoGossip, err)
 	}
-
-	switch {
-	case strings.Contains(err.Error(), "certificate"):
-		return finding.New(finding.CertificateRefused, "%w", err)
-	case isTLSAlert(err) && strings.Contains(err.Error(), "no application protocol"): // RFC 7301 section 3.2
-		return fmt.Errorf("peer runs a newer version, which does not speak %s any more: upgrade this cluster (%w)", ProtoGossip, err)
-	}
-	return err
+	return trust.HandshakeError(err)
 }
 
 // explainReplyError explains why no reply to the hello has arrived. An alert means that the peer has refused our

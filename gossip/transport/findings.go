@@ -16,8 +16,8 @@ import (
 )
 
 // A finding is a problem that `isthmus status` shows to the operator, with its cause and its remedy. This file reports
-// why there is no connection to a remote cluster's watchers: either we refuse their certificate, or our dials fail.
-// Findings also passes on duplicate member names.
+// why there is no connection to a remote cluster's watchers: we refuse their certificate, or our dials fail in or
+// before the handshake. Findings also passes on duplicate member names.
 
 const (
 	// refusedCertFresh is how long a refusal is reported as current. Watchers retry every 15 s. If no further refusal follows
@@ -28,16 +28,17 @@ const (
 	refusedCertTTL = 2 * time.Minute
 )
 
-// refusedCert records when and why a cluster's certificate was last refused.
-type refusedCert struct {
+// datedFinding records when and why a handshake with a cluster has last failed.
+type datedFinding struct {
 	at      time.Time
 	finding finding.Finding
 }
 
 // Findings returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
-// an expired invitation (see package trust), the clusters that cannot be dialed, and the member names that two live processes use.
+// an expired invitation (see package trust), the clusters that cannot be dialed or whose handshakes fail, and the member names
+// that two live processes use.
 func (t *Transport) Findings() []finding.Finding {
-	return slices.Concat(t.refusedCertFindings(), t.unreachableFindings(), t.duplicates.Findings())
+	return slices.Concat(t.refusedCertFindings(), t.handshakeFindings(), t.unreachableFindings(), t.duplicates.Findings())
 }
 
 // refusedCertFindings returns the clusters whose certificates were refused recently, in no order.
@@ -90,7 +91,41 @@ func (t *Transport) recordRefusedCert(err error) {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.refusedCerts[cluster] = refusedCert{at: time.Now(), finding: f}
+	t.refusedCerts[cluster] = datedFinding{at: time.Now(), finding: f}
+}
+
+// recordHandshake records why the handshake of a dial has failed. Any other result replaces that cause. cluster is "" for a seed,
+// whose errors the pool reports.
+func (t *Transport) recordHandshake(cluster string, err error) {
+	if cluster == "" || cluster == t.id.Cluster {
+		return
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	remedy := trust.HandshakeRemedy(err)
+	if remedy == "" {
+		delete(t.failedHandshakes, cluster)
+		return
+	}
+
+	f := finding.New(finding.HandshakeFailed, "the TLS handshake with its watchers fails (%w)", err)
+	f.Subject.Cluster = cluster
+	f.Remedy = remedy
+	t.failedHandshakes[cluster] = datedFinding{at: time.Now(), finding: f}
+}
+
+// handshakeFindings returns the clusters whose last dial has failed in the handshake, in no order. It forgets those that have not
+// been dialed for refusedCertTTL.
+func (t *Transport) handshakeFindings() (all []finding.Finding) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.failedHandshakes, func(_ string, failed datedFinding) bool { return time.Since(failed.at) >= refusedCertTTL })
+
+	for _, failed := range t.failedHandshakes {
+		all = append(all, failed.finding)
+	}
+	return all
 }
 
 // forgetRefusedCert drops the refusal of a cluster whose watcher has just passed a handshake.

@@ -1,8 +1,11 @@
 package transport
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"testing"
 	"time"
@@ -13,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/catest"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -41,7 +45,7 @@ func TestOutdatedCertificates(t *testing.T) {
 	why := "its certificate expired on " + east.cfg.Identity.NotAfter().UTC().Format(time.DateOnly)
 	wait.For(t, func(try wait.Try) { require.Len(try, refusedClusters(west), 2) })
 	require.Equal(t, map[string]string{"east": why, "north": why}, refusedClusters(west))
-	for _, f := range west.Findings() {
+	for _, f := range west.refusedCertFindings() {
 		require.Equal(t, "this cluster refuses its watchers: "+why, f.Text)
 		require.Equal(t, "renew the certificate of "+f.Subject.Cluster+": "+finding.RemedyRenew, f.Remedy)
 	}
@@ -67,7 +71,7 @@ func TestRenewedCertificateIsForgotten(t *testing.T) {
 	}
 
 	west.mu.Lock()
-	west.refusedCerts["north"] = refusedCert{time.Now().Add(-time.Minute), west.refusedCerts["north"].finding}
+	west.refusedCerts["north"] = datedFinding{time.Now().Add(-time.Minute), west.refusedCerts["north"].finding}
 	west.mu.Unlock()
 	require.Regexp(t, `^this cluster last refused its watchers 1m\d+s ago: its certificate expired`, west.Findings()[0].Text)
 }
@@ -97,11 +101,58 @@ func TestDialErrorCodes(t *testing.T) {
 	}{
 		"we refuse":        {west, gossip.Peer{Addr: south.peer().Addr}, finding.CertificateRefused},
 		"the peer refuses": {south, gossip.Peer{Addr: west.peer().Addr}, finding.CertificateRefused},
-		"another cluster":  {west, gossip.Peer{Name: "w0.north", Addr: east.peer().Addr}, ""},
+		"another cluster":  {west, gossip.Peer{Name: "w0.north", Addr: east.peer().Addr}, finding.HandshakeFailed},
 	} {
 		_, err := dialStream(t, tt.from, tt.to)
 		require.Error(t, err, name)
 		require.Equal(t, tt.want, finding.CodeOf(err), name)
 		require.EqualError(t, err, describePeer(tt.to)+": "+errors.Unwrap(err).Error(), name)
 	}
+}
+
+// TestFailedHandshake: a cluster is reported while TLS is the reason why its dials fail, whichever side refuses.
+func TestFailedHandshake(t *testing.T) {
+	t.Parallel()
+	prod, foreign := newAuthority(t, "prod"), newAuthority(t, "prod")
+	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
+	east := start(t, Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher)})
+	withOtherCA := start(t, Config{Name: "w0.east", Identity: identity(t, foreign, "east", trust.Watcher, prod)})
+
+	plain := httptest.NewServer(http.NotFoundHandler())
+	defer plain.Close()
+	outdated := httptest.NewUnstartedServer(http.NotFoundHandler())
+	outdated.TLS = &tls.Config{MaxVersion: tls.VersionTLS12}
+	outdated.StartTLS()
+	defer outdated.Close()
+
+	terminating := httptest.NewUnstartedServer(http.NotFoundHandler())
+	terminating.TLS = &tls.Config{NextProtos: []string{ProtoGossip}}
+	terminating.StartTLS()
+	defer terminating.Close()
+	closing := httptest.NewUnstartedServer(nil)
+	closing.Config.ReadTimeout = time.Nanosecond // as a load balancer without backends, or a server that wants the PROXY protocol
+	closing.Start()
+	defer closing.Close()
+
+	reportedAfterDial := func(addr string) []finding.Finding {
+		_, _ = dialStream(t, west, gossip.Peer{Name: "w0.east", Addr: addr})
+		return slices.DeleteFunc(west.Findings(), func(f finding.Finding) bool { return f.Code != finding.HandshakeFailed })
+	}
+	for _, tt := range []struct{ addr, cause, remedy string }{
+		{plain.Listener.Addr().String(), "does not look like a TLS handshake", "TCP connects, but TLS fails"},
+		{outdated.Listener.Addr().String(), "protocol version not supported", "TCP connects, but TLS fails"},
+		{terminating.Listener.Addr().String(), "peer refused", "no TLS termination"},
+		{closing.Listener.Addr().String(), "w0.east at", "PROXY protocol"},
+		{withOtherCA.peer().Addr, "does not chain to a trusted root CA", "from the same CA"},
+	} {
+		got := reportedAfterDial(tt.addr)
+		require.Len(t, got, 1, tt.cause)
+		require.Equal(t, "east", got[0].Subject.Cluster)
+		require.Contains(t, got[0].Text, tt.cause)
+		require.Contains(t, got[0].Remedy, tt.remedy)
+	}
+
+	require.Empty(t, reportedAfterDial(freeport.Addr(t)), "the port is closed now")
+	require.NotEmpty(t, reportedAfterDial(plain.Listener.Addr().String()))
+	require.Empty(t, reportedAfterDial(east.peer().Addr))
 }

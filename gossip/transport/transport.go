@@ -90,10 +90,12 @@ type Transport struct {
 	// mu guards the fields below, and closeHooks and isDetached of each conn. Take it before a link's lock.
 	mu           sync.Mutex
 	state        runState
-	ctx          context.Context        // Run's context; set once, before started is closed
-	open         map[*conn]struct{}     // all open TCP connections
-	links        map[string]*link       // each peer's packet connections, by member name
-	refusedCerts map[string]refusedCert // the last refused certificate, by cluster
+	ctx          context.Context         // Run's context; set once, before started is closed
+	open         map[*conn]struct{}      // all open TCP connections
+	links        map[string]*link        // each peer's packet connections, by member name
+	refusedCerts map[string]datedFinding // the last refused certificate, by cluster
+
+	failedHandshakes map[string]datedFinding // by cluster, if its last dial has failed in the handshake
 }
 
 var _ gossip.Transport = (*Transport)(nil)
@@ -123,23 +125,24 @@ func Listen(cfg Config) (*Transport, error) {
 
 	limits := cfg.Limits
 	t := &Transport{
-		cfg:          cfg,
-		id:           cfg.Identity.ID(),
-		log:          logging.News(cfg.Logger),
-		metrics:      m,
-		listener:     listener,
-		grpc:         newGRPCListener(listener.Addr()),
-		duplicates:   NewDuplicateDetector(cfg.Name, limits.WriteTimeout), // how long packets can be in transit
-		halfOpen:     limit.NewConns(limits.Handshakes, slowHandshake),
-		arrivalRate:  limit.NewRate[limit.Source](limits.Arrivals, limits.ArrivalBurst),
-		streamRate:   limit.NewRate[string](limits.StreamRate, limits.StreamBurst),
-		byteRate:     limit.NewRate[string](limits.Bytes, limits.ByteBurst),
-		packets:      make(chan gossip.Packet, packetBuffer),
-		streams:      make(chan net.Conn, streamBuffer),
-		started:      make(chan struct{}),
-		open:         map[*conn]struct{}{},
-		links:        map[string]*link{},
-		refusedCerts: map[string]refusedCert{},
+		cfg:              cfg,
+		id:               cfg.Identity.ID(),
+		log:              logging.News(cfg.Logger),
+		metrics:          m,
+		listener:         listener,
+		grpc:             newGRPCListener(listener.Addr()),
+		duplicates:       NewDuplicateDetector(cfg.Name, limits.WriteTimeout), // how long packets can be in transit
+		halfOpen:         limit.NewConns(limits.Handshakes, slowHandshake),
+		arrivalRate:      limit.NewRate[limit.Source](limits.Arrivals, limits.ArrivalBurst),
+		streamRate:       limit.NewRate[string](limits.StreamRate, limits.StreamBurst),
+		byteRate:         limit.NewRate[string](limits.Bytes, limits.ByteBurst),
+		packets:          make(chan gossip.Packet, packetBuffer),
+		streams:          make(chan net.Conn, streamBuffer),
+		started:          make(chan struct{}),
+		open:             map[*conn]struct{}{},
+		links:            map[string]*link{},
+		refusedCerts:     map[string]datedFinding{},
+		failedHandshakes: map[string]datedFinding{},
 	}
 	t.siblings = newSiblings(t)
 	_, _ = rand.Read(t.instance[:]) // never fails (crypto/rand)

@@ -33,7 +33,7 @@ func TestPeerWithoutOurProtocol(t *testing.T) {
 	east := identity(t, prod, "east", trust.Watcher)
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
 	for name, tt := range map[string]struct{ proto, want string }{
-		"another protocol": {"isthmus-gossip/2", "peer runs a newer version, which does not speak isthmus-gossip/1 any more"},
+		"another protocol": {"isthmus-gossip/2", "runs a newer version, which does not speak isthmus-gossip/1 any more"},
 		"another hello":    {ProtoGossip, "if it runs another version, upgrade the older cluster"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -26,7 +26,8 @@ func (f *findings) checkHeartbeats() {
 			continue
 		}
 		found := finding.New(finding.ClusterUnreachable, "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
-		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
+		orRetire := ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
+		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters" + orRetire
 		refusal, refused := findAbout(withCode(f.state.Transport, finding.CertificateRefused), c.Name)
 		dialing, dialFails := f.dialFailure(c.Name)
 		isMember := slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name })
@@ -34,6 +35,9 @@ func (f *findings) checkHeartbeats() {
 		switch {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
+		case dialing.Code == finding.HandshakeFailed: // its address may belong to another server by now
+			found.Text += ", because " + dialing.Text
+			found.Cause, remedy = dialing, dialing.Remedy+orRetire
 		case seemsAlive && dialFails:
 			found.Text, found.Cause, remedy = found.Text+", because "+dialing.Text, dialing, dialing.Remedy
 		case seemsAlive:
@@ -41,7 +45,7 @@ func (f *findings) checkHeartbeats() {
 		case len(f.localRelays()) > 0: // its heartbeats come through them
 			remedy = "run `isthmus status` there, and in this cluster's relay " + strings.Join(f.localRelays(), " or ")
 		case len(c.Via) > 0:
-			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
+			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + orRetire
 		}
 		if c.Drained { // probably stopped for maintenance
 			found.Severity = finding.Note
@@ -58,6 +62,9 @@ func (f *findings) checkHeartbeats() {
 // dialFailure returns why no connection to a cluster's watchers exists. They can be members without one: a seed or a third cluster
 // may list them.
 func (f *findings) dialFailure(cluster string) (finding.Finding, bool) {
+	if handshake, fails := findAbout(withCode(f.state.Transport, finding.HandshakeFailed), cluster); fails {
+		return handshake, true
+	}
 	return findAbout(withCode(f.state.Transport, finding.ClusterUnreachable), cluster)
 }
 
@@ -122,11 +129,13 @@ func (f *findings) checkSeeds() {
 			seed.Severity = finding.Note
 			seed.Remedy = "while you distrust its cluster, remove the address from gossip.join in watcher.yaml, and issue that cluster no new certificates"
 		case finding.CodeOf(seed.Cause) == finding.CertificateRefused:
-			seed.Remedy = "both clusters need valid certificates from the same CA, for the same clusterset: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"
+			seed.Remedy = trust.HandshakeRemedy(seed.Cause)
 		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.isUnreachable(cluster) }):
 			// The cluster is reachable at another address, or has left.
 			seed.Severity, seed.Remedy = finding.Note, gone
 			seed.Text += ", it belonged to " + cluster
+		case finding.CodeOf(seed.Cause) == finding.HandshakeFailed:
+			seed.Remedy = trust.HandshakeRemedy(seed.Cause) + ". Or, " + gone
 		default:
 			seed.Remedy = gone + ". If its cluster no longer exists, run `isthmus retire NAME --context CONTEXT`. Otherwise open its TCP port to this cluster"
 		}

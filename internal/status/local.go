@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/kube/nodes"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -99,12 +100,8 @@ func (f *findings) checkPublishing() {
 			f.Problem)
 	}
 	if len(f.Waiting) > 0 {
-		remedy := "open TCP port 7946 to one of them"
-		if len(f.localRelays()) > 0 {
-			remedy = "restore the path to a relay"
-		}
 		f.add(finding.TableLost, f.Cluster,
-			remedy+" and check the certificates; if none of them exists any more, see docs/troubleshooting.md#isthmusincomplete",
+			f.reconnectRemedy()+"; if none of them exists any more, see docs/troubleshooting.md#isthmusincomplete",
 			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL from agents without a snapshot, "+
 				"and old answers from the others", finding.JoinFirst(f.Waiting))
 	}
@@ -112,6 +109,20 @@ func (f *findings) checkPublishing() {
 		f.add(finding.NotReady, f.Cluster, "if this lasts longer than a minute, check the watcher's log",
 			"this watcher is not ready, its table is not synced yet")
 	}
+}
+
+// reconnectRemedy returns what a watcher needs that reaches no remote cluster.
+func (f *findings) reconnectRemedy() string {
+	for _, failure := range slices.Concat(withCode(f.state.Transport, finding.HandshakeFailed), f.state.Seeds) {
+		if remedy := trust.HandshakeRemedy(failure.Cause); remedy != "" {
+			return remedy
+		}
+	}
+
+	if len(f.localRelays()) > 0 {
+		return "restore the path to a relay and check the certificates"
+	}
+	return "open TCP port 7946 to one of them and check the certificates"
 }
 
 // checkStateSaved reports that the state directory cannot be written. If that stops publishing, checkPublishing has the error.

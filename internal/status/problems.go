@@ -94,7 +94,7 @@ func (f *findings) collectUnplaced() { f.collect(f.unplaced...) }
 func (s *State) componentFindings() []finding.Finding {
 	// A failed dial matters only once the heartbeats have stopped. checkHeartbeats then gives it as the cause.
 	all := slices.DeleteFunc(slices.Clone(s.Transport), func(f finding.Finding) bool {
-		return f.Code == finding.CertificateRefused || f.Code == finding.ClusterUnreachable
+		return f.Code == finding.CertificateRefused || f.Code == finding.HandshakeFailed || f.Code == finding.ClusterUnreachable
 	})
 	if s.Checks != nil {
 		all = append(all, s.Checks.Findings()...)

@@ -75,6 +75,19 @@ func TestStatusSeverity(t *testing.T) {
 				}
 			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate expired on 2026-12-24", "renew the certificate of east", false,
 		},
+		"a cluster that fails the handshake": {
+			func(s *fakeState) {
+				s.silent = map[string]time.Duration{"east": time.Hour}
+				s.transport = []finding.Finding{
+					{Code: finding.HandshakeFailed, Subject: finding.Subject{Cluster: "east"}, Text: "TLS fails", Remedy: "allow its key"},
+				}
+			}, "east has been unreachable for 1h0m0s, because TLS fails", "allow its key", false,
+		},
+		"a seed that fails the handshake": {
+			func(s *fakeState) {
+				s.seeds = unreachedSeed("a:1", "", finding.New(finding.HandshakeFailed, "tls: handshake failure"))
+			}, "seed a:1 is unreachable (tls: handshake failure)", "TCP connects, but TLS fails", false,
+		},
 		"a seed with another CA": {
 			func(s *fakeState) {
 				s.seeds = unreachedSeed("a:1", "east", finding.New(finding.CertificateRefused, "refused"))

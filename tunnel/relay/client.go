@@ -132,7 +132,7 @@ func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accept
 	secured, err := Secure(ctx, records, via.Addr, c.tlsConfig(via))
 	if err != nil {
 		if strings.Contains(err.Error(), "no application protocol") { // crypto/tls does not export its alerts
-			err = fmt.Errorf("%s cannot relay at %s: use its tunnel's port", via.Relay, via.Addr)
+			err = finding.New(finding.HandshakeFailed, "%s cannot relay at %s: use its tunnel's port", via.Relay, via.Addr)
 		}
 		return nil, err
 	}
@@ -158,6 +158,8 @@ func (c *acceptedConn) exchangeRequest(ctx context.Context, r *wire.Request) err
 	switch {
 	case !isInTime:
 		return fmt.Errorf("%s: no response: %w", c.via.Relay, ctx.Err())
+	case err != nil && strings.Contains(err.Error(), "bad certificate"): // in TLS 1.3, that alert follows our side of the handshake
+		return finding.New(finding.CertificateRefused, "%s: %w", c.via.Relay, withoutAddresses(err))
 	case err != nil:
 		return fmt.Errorf("%s: %w", c.via.Relay, withoutAddresses(err))
 	}
@@ -201,8 +203,9 @@ func Secure(ctx context.Context, raw net.Conn, address string, cfg *tls.Config) 
 
 	var untrusted *trust.RefusedError
 	if errors.As(err, &untrusted) && untrusted.Peer == "" { // the certificate names no cluster
-		return nil, fmt.Errorf("a proxy or load balancer intercepts TLS to %s, with a certificate from %.100q: exempt that address",
+		return nil, finding.New(finding.HandshakeFailed,
+			"a proxy or load balancer intercepts TLS to %s, with a certificate from %.100q: exempt that address",
 			address, untrusted.Issuer)
 	}
-	return nil, fmt.Errorf("%s: TLS: %w", address, withoutAddresses(err))
+	return nil, fmt.Errorf("%s: TLS: %w", address, trust.HandshakeError(withoutAddresses(err)))
 }

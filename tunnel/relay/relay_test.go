@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -413,6 +414,7 @@ func TestProxy(t *testing.T) {
 			}
 			require.ErrorContains(t, err, tt.want)
 			require.NotContains(t, err.Error(), "s3")
+			require.Equal(t, strings.Contains(tt.want, "intercepts TLS"), trust.HandshakeRemedy(err) != "", "only TLS has that remedy")
 		})
 	}
 }

@@ -76,6 +76,7 @@ type Config struct {
 type Failure struct {
 	Cluster, Text string
 	Since         time.Time
+	Cause         error // nil if a remote cluster has reported the failure
 }
 
 // Exchange is one watcher's end of the replication. It is safe for concurrent use.

@@ -259,7 +259,7 @@ func (p *privateState) setDetached(relay string, err error) (isNew bool) {
 	if !wasDetached {
 		last.Since = time.Now()
 	}
-	p.detached[relay] = Failure{Cluster: relay, Text: err.Error(), Since: last.Since}
+	p.detached[relay] = Failure{Cluster: relay, Text: err.Error(), Since: last.Since, Cause: err}
 	delete(p.alive, relay)
 	return last.Text != err.Error()
 }
