@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/fips140"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 
@@ -149,6 +151,20 @@ func namesCluster(cert *x509.Certificate, cluster string) bool {
 	})
 }
 
+// keyExchanges returns the same ones as the default of crypto/tls. With an explicit list, it sends X25519 as its second key share
+// instead of P-384, which doubles the cost of a check, and takes a further round trip with servers that lack that curve.
+func keyExchanges() []tls.CurveID {
+	// A list would override tlsmlkem=0, which users need behind firewalls that drop a large ClientHello. And where X25519 is
+	// forbidden, it would leave no second share.
+	settings := os.Getenv("GODEBUG")
+	if strings.Contains(settings, "mlkem=") || strings.Contains(settings, "tlskex=") || fips140.Enabled() {
+		return nil
+	}
+	return []tls.CurveID{
+		tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024, tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521,
+	}
+}
+
 // tlsClient is the TLS side of a check. It has no certificate, and accepts any: health checks send no secrets.
 type tlsClient struct {
 	*tls.Conn
@@ -162,6 +178,7 @@ func newTLSClient(conn net.Conn, t Target) *tlsClient {
 		InsecureSkipVerify: true,
 		MinVersion:         tls.VersionTLS10,
 		MaxVersion:         t.maxTLSVersion,
+		CurvePreferences:   keyExchanges(),
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			c.isCertificateRequested = true
 			return &tls.Certificate{}, nil

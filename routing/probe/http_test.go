@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"syscall"
 	"testing"
@@ -349,6 +350,41 @@ func TestChecksWithoutServerName(t *testing.T) {
 			} else {
 				require.EqualError(t, err, tc.want.Error)
 			}
+		})
+	}
+}
+
+// TestKeyExchange: a check agrees with usual servers on a cheap key exchange in one round trip, and with others after a second one.
+func TestKeyExchange(t *testing.T) {
+	type curves = []tls.CurveID
+	for name, tt := range map[string]struct {
+		godebug   string
+		server    curves
+		want      tls.CurveID
+		isRetried bool
+	}{
+		"ML-KEM":               {"", nil, tls.X25519MLKEM768, false},
+		"OpenSSL before 3.5":   {"", curves{tls.X25519, tls.CurveP256, tls.CurveP384}, tls.X25519, false},
+		"X25519 and P-256":     {"", curves{tls.X25519, tls.CurveP256}, tls.X25519, false},
+		"only P-384":           {"", curves{tls.CurveP384}, tls.CurveP384, true},
+		"only ML-KEM on P-384": {"", curves{tls.SecP384r1MLKEM1024}, tls.SecP384r1MLKEM1024, true},
+		"ML-KEM is turned off": {"tlsmlkem=0", curves{tls.X25519MLKEM768, tls.CurveP384}, tls.CurveP384, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("GODEBUG", tt.godebug)
+			server := httptest.NewUnstartedServer(http.NotFoundHandler())
+			server.TLS = &tls.Config{CurvePreferences: tt.server}
+			server.StartTLS()
+			defer server.Close()
+
+			conn, err := net.Dial("tcp", server.Listener.Addr().String())
+			require.NoError(t, err)
+			defer conn.Close()
+			client := newTLSClient(conn, Target{})
+			require.NoError(t, client.HandshakeContext(t.Context()))
+
+			require.Equal(t, tt.want, client.ConnectionState().CurveID)
+			require.Equal(t, tt.isRetried, client.ConnectionState().HelloRetryRequest)
 		})
 	}
 }
