@@ -3,6 +3,7 @@
 package diagnosis
 
 import (
+	"crypto/elliptic"
 	"fmt"
 	"strings"
 	"sync"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
@@ -28,6 +30,8 @@ func TestMain(m *testing.M) {
 
 // The networks of the sites. All their addresses are local to the test's network namespace.
 const westNetwork, eastNetwork = "192.0.2.", "198.51.100."
+
+const forbidP256 = "GODEBUG=tlsauth=no256ecc"
 
 // setUp is a correct way to install.
 type setUp struct {
@@ -56,6 +60,10 @@ var (
 	slowChecks = setUp{"hosts with the default checks", func(in *installation) {
 		in.west.edit("watcher.yaml", "health: {interval: 1s, timeout: 1s}\n", "")
 		in.east.edit("watcher.yaml", "health: {interval: 1s, timeout: 1s}\n", "")
+	}}
+	strongKeys = setUp{"hosts with the tunnel that forbid P-256", func(in *installation) {
+		tunnel.apply(in)
+		in.west.env, in.east.env = []string{forbidP256}, []string{forbidP256}
 	}}
 	kubeServer = setUp{"Kubernetes in east", (*installation).serveFromKubernetes}
 	kubeClient = setUp{"Kubernetes in west", func(in *installation) { in.west.useKubernetes() }}
@@ -95,9 +103,24 @@ func dropPackets(in *installation) {
 		in.port, in.east.machine)
 }
 
+// forbidKeyOfEast leaves the sites in the middle of a rotation to P-384, in which west forbids the old curve too early.
+func forbidKeyOfEast(in *installation) {
+	old, err := trust.NewAuthorityOn(elliptic.P256(), "prod")
+	require.NoError(in.t, err)
+	next := cluster.NewCA(in.t, "prod")
+
+	cluster.IssueAll(in.t, old, "east", in.east.dir, "east-")
+	cluster.IssueAll(in.t, next, "west", in.west.dir, "west-")
+	for _, s := range []*site{in.west, in.east} {
+		s.files["ca.crt"] = string(old.CertPEM()) + string(next.CertPEM())
+	}
+	in.west.env = []string{forbidP256}
+}
+
 var scenarios = []scenario{
 	{name: "nothing is wrong", setUp: plain},
 	{name: "nothing is wrong", setUp: tunnel},
+	{name: "nothing is wrong", setUp: strongKeys},
 	{name: "nothing is wrong", setUp: kubeServer},
 	{name: "nothing is wrong", setUp: kubeClient},
 
@@ -124,6 +147,11 @@ var scenarios = []scenario{
 			cluster.IssueAll(in.t, other, "east", in.east.dir, "east-")
 		},
 		ask: "status west", code: 1, want: `seed .*certificate`,
+	},
+	{
+		name: "one site forbids the other's key", setUp: plain,
+		before: forbidKeyOfEast,
+		ask:    "status west east", code: 1, want: `(?s)seed .*tls: .*TCP connects, but TLS fails.*GODEBUG`,
 	},
 	{
 		name: "the seeds have the wrong port", setUp: plain,

@@ -40,6 +40,8 @@ type site struct {
 	watcher, agent    *cluster.Process
 	isWatcherDisabled bool
 	isAgentDisabled   bool
+
+	env []string // of the watcher and the agent
 }
 
 // The checks are faster than by default, to keep the test short.
@@ -129,10 +131,10 @@ func (s *site) start() {
 	}
 
 	if !s.isWatcherDisabled {
-		s.watcher.Start()
+		s.watcher.Launch(s.env...)
 	}
 	if !s.isAgentDisabled {
-		s.agent.Start()
+		s.agent.Launch(s.env...)
 	}
 }
 
