@@ -25,27 +25,39 @@ type recovery struct {
 
 // TestBackupAndRestore follows docs/backup.md.
 func TestBackupAndRestore(t *testing.T) {
-	t.Setenv(oneNodeEnv, "1")
-	o, run := startReader(t)
-	r := recovery{shop: shop{o, o.clusters[0], o.clusters[1]}, shell: run}
-	r.west.apply(t, o.renderManifest(r.west, orders))
-	r.east.kubectl(t, "create namespace shop")
-	pageStep{script: `sed s/west/east/ deploy/examples/echo.yaml | kubectl --context east apply -f -
-kubectl --context east -n demo annotate service echo isthmus.dev/balance=request
-echo '` + shortGrace + `' >values.yaml
-isthmus connect --context west --context east --image $IMAGE --values values.yaml`}.follow(t, run)
-
-	// A client repeats no POST. Connections to orders are reset with the old CA, as the page says, and a client then repeats its GET.
-	r.loads = []load{
-		o.startLoad(t, r.west, "clients", "POST:"+ordersURL, "POST:http://echo.demo.global."),
-		o.startLoad(t, r.east, "clients", "http://echo.demo.svc.cluster.local.", "http://orders.shop.global."),
-	}
-	r.awaitHealthy(t, time.Now())
-	o.logDuration(t, "connected")
+	r := startRecovery(t)
+	r.install(t, r.operator, r.images.product)
 
 	t.Run("LostCA", r.testLostCA)
 	t.Run("Namespace", r.testRestoredNamespace)
 	t.Run("Etcd", r.testRestoredEtcd)
+}
+
+// startRecovery starts the clusters with their Services, but without Isthmus.
+func startRecovery(t *testing.T) *recovery {
+	t.Setenv(oneNodeEnv, "1")
+	o, run := startReader(t)
+	r := &recovery{shop: shop{o, o.clusters[0], o.clusters[1]}, shell: run}
+	r.west.apply(t, o.renderManifest(r.west, orders))
+	r.east.kubectl(t, "create namespace shop")
+	pageStep{script: `sed s/west/east/ deploy/examples/echo.yaml | kubectl --context east apply -f -
+kubectl --context east -n demo annotate service echo isthmus.dev/balance=request`}.follow(t, run)
+	return r
+}
+
+// install connects the clusters with an operator's CLI and an image, and starts the clients.
+func (r *recovery) install(t *testing.T, by *operator, image string) {
+	values := filepath.Join(r.dir, "values.yaml")
+	require.NoError(t, os.WriteFile(values, []byte(shortGrace), 0o600))
+	by.run(t, "connect --context west --context east --image "+image+" --values "+values)
+
+	// A client repeats no POST. Connections to orders are reset with the old CA, as the page says, and a client then repeats its GET.
+	r.loads = []load{
+		r.startLoad(t, r.west, "clients", "POST:"+ordersURL, "POST:http://echo.demo.global."),
+		r.startLoad(t, r.east, "clients", "http://echo.demo.svc.cluster.local.", "http://orders.shop.global."),
+	}
+	r.awaitHealthy(t, time.Now())
+	r.logDuration(t, "connected")
 }
 
 // rotationSteps returns the steps of "Rotate the root CA", with the test's configuration directory.
@@ -62,7 +74,7 @@ func rotationSteps(t *testing.T) []pageStep {
 	return steps
 }
 
-func (r recovery) testLostCA(t *testing.T) {
+func (r *recovery) testLostCA(t *testing.T) {
 	began := time.Now()
 	dir := filepath.Join(r.root, "isthmus")
 	lost := dir + "-lost"
@@ -90,16 +102,22 @@ func (r recovery) testLostCA(t *testing.T) {
 		require.Equal(t, string(want), string(got), name)
 	}
 
-	r.awaitHealthy(t, began)
+	r.requireNoLoss(t, began)
+}
+
+// requireNoLoss waits until the clusters are healthy, and checks that no request has failed since a time.
+func (r *recovery) requireNoLoss(t *testing.T, since time.Time) {
+	t.Helper()
+	r.awaitHealthy(t, since)
 	for _, l := range r.loads {
-		for _, got := range l.replies(t, began) {
-			require.NotContains(t, got.from, "error", "in %s after %s", l.name, got.sent.Sub(began))
+		for _, got := range l.replies(t, since) {
+			require.NotContains(t, got.from, "error", "in %s after %s", l.name, got.sent.Sub(since))
 		}
 	}
 }
 
 // changeSecrets follows a step. Instead of the page's two minutes, it then waits until all Pods have loaded their Secrets.
-func (r recovery) changeSecrets(t *testing.T, step pageStep) {
+func (r *recovery) changeSecrets(t *testing.T, step pageStep) {
 	began := time.Now()
 	step.follow(t, r.shell)
 	for _, c := range r.clusters { // a change of its Pod makes a kubelet update the files at once
@@ -120,7 +138,7 @@ func (r recovery) changeSecrets(t *testing.T, step pageStep) {
 	time.Sleep(5 * time.Second) // for new links, and so that the next step does not find these lines
 }
 
-func (r recovery) testRestoredNamespace(t *testing.T) {
+func (r *recovery) testRestoredNamespace(t *testing.T) {
 	began := time.Now()
 	oldAddress := r.west.awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
 	backup := r.west.backUpIsthmus(t)
@@ -176,7 +194,7 @@ func (c *cluster) backUpIsthmus(t *testing.T) string {
 	return string(text)
 }
 
-func (r recovery) testRestoredEtcd(t *testing.T) {
+func (r *recovery) testRestoredEtcd(t *testing.T) {
 	began := time.Now()
 	r.rig.mustRun(t, "save-etcd", "1")
 	r.run(t, "drain west")
@@ -193,7 +211,7 @@ func (r recovery) testRestoredEtcd(t *testing.T) {
 }
 
 // awaitDrained waits until east knows whether west is drained.
-func (r recovery) awaitDrained(t *testing.T, want bool) {
+func (r *recovery) awaitDrained(t *testing.T, want bool) {
 	t.Helper()
 	await(t, waitTimeout, func() error {
 		time.Sleep(time.Second)
@@ -209,14 +227,14 @@ func (r recovery) awaitDrained(t *testing.T, want bool) {
 }
 
 // followSection runs the only block of commands under a heading.
-func (r recovery) followSection(t *testing.T, heading string) {
+func (r *recovery) followSection(t *testing.T, heading string) {
 	steps := pageSteps(readSection(t, "docs/backup.md", heading))
 	require.Len(t, steps, 1)
 	steps[0].follow(t, r.shell)
 }
 
 // awaitHealthy waits until no cluster reports a problem and no request fails. It logs what the clients have got since a time.
-func (r recovery) awaitHealthy(t *testing.T, since time.Time) {
+func (r *recovery) awaitHealthy(t *testing.T, since time.Time) {
 	t.Helper()
 	for _, c := range r.clusters {
 		r.run(t, "status --wait 2m --context "+c.name)
