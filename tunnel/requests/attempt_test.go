@@ -123,6 +123,7 @@ func TestMalformedRequests(t *testing.T) {
 		post + "Transfer-Encoding: chunked\n\nzz\nab\n0\n\n":       "400",
 		post + "Transfer-Encoding: gzip, chunked\n\n0\n\n":         "501", // RFC 9112, section 6.1
 		post + "X: " + strings.Repeat("x", 80_000) + "\n\n":        "431",
+		post + strings.Repeat("X: x\n", 501) + "\n":                "431",
 		"CONNECT other:25 HTTP/1.1\nHost: other\n\n":               "405",
 	} {
 		require.Equal(t, status, exchangeRaw(t, s.virtual, text)[:3], "%.80s", text)
