@@ -90,3 +90,19 @@ func parseSources(t *testing.T, dirs ...string) map[string]*ast.File {
 	}
 	return files
 }
+
+// TestManualNamesNoCommit: the manual describes today's product, so only the promises of compatibility need a commit.
+func TestManualNamesNoCommit(t *testing.T) {
+	paths := []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md", "plugin/isthmus/README.md"}
+	for _, page := range manualPages(t) {
+		paths = append(paths, "docs/"+page)
+	}
+
+	for _, path := range paths {
+		text, _, _ := strings.Cut(readFile(t, path), "\n## Compatibility\n")
+		for _, word := range regexp.MustCompile(`[^\w.-][0-9a-f]{7,8}[^\w-]`).FindAllString(text, -1) {
+			isCommit := strings.ContainsAny(word, "abcdef") && strings.ContainsAny(word, "0123456789")
+			require.False(t, isCommit, "%s names the commit %s", path, word)
+		}
+	}
+}
