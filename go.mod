@@ -2,6 +2,8 @@ module github.com/isthmus-dns/isthmus
 
 go 1.27.0
 
+toolchain go1.27.5
+
 require (
 	github.com/coredns/caddy v1.1.4
 	github.com/coredns/coredns v1.15.0
