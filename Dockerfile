@@ -1,7 +1,7 @@
 # docker build -t isthmus .                             compiles from source
 # docker build -t isthmus --build-arg BINARY=made .     uses ./isthmus, prebuilt with
 #                                                       CGO_ENABLED=0 go build -trimpath -ldflags="-s -w" ./cmd/isthmus
-# To use a Go module proxy, add --build-arg GOPROXY=URL. For FIPS 140-3 mode, add --build-arg GOFIPS140=v1.0.0.
+# To use a Go module proxy, add --build-arg GOPROXY=URL. For FIPS 140-3 mode, add --build-arg GOFIPS140=v1.26.0.
 ARG BINARY=build
 ARG GO
 

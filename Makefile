@@ -17,7 +17,7 @@ DEMO_DIR ?= isthmus-demo
 # Binaries and tests use the same settings, so that each package is compiled once. -trimpath
 # lets clones in other directories share the build cache.
 export CGO_ENABLED := 0
-# make GOFIPS140=v1.0.0 links that version of Go's cryptographic module, and turns FIPS 140-3 mode on.
+# make GOFIPS140=v1.26.0 links that version of Go's cryptographic module, and turns FIPS 140-3 mode on.
 export GOFIPS140 ?= off
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 
@@ -45,7 +45,7 @@ include test/tools/programs.mk
 
 ##@ Get started
 
-build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
+build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.26.0 for FIPS 140-3 mode
 
 # Always run go build: its cache tracks changes better than make. GOGC saves the compiler most of its garbage collection.
 .PHONY: $(BIN) $(DEMO)
