@@ -358,7 +358,7 @@ IMAGE ?= ghcr.io/isthmus-dns/isthmus
 release: ## make archives, image, chart, SBOM, notes and checksums of the tagged commit in dist/
 	$(GO) run ./deploy/release -image $(IMAGE)
 
-publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign, skopeo and gh, logged in
+publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign 3, skopeo and gh, logged in
 	PATH="$(abspath $(dir $(HELM))):$$PATH" $(GO) run ./deploy/release -image $(IMAGE) -publish
 
 COMMIT ?= HEAD
