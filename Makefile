@@ -37,8 +37,8 @@ INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATI
 
 .DEFAULT_GOAL := build
 .PHONY: build demo test help clean copy vet vet-macos lint fmt generate screenshot race integration page smoke e2e-packages \
-  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server mutate soak stress nightly vuln \
-  newest-kubernetes coredns-versions churn \
+  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server mutate stress nightly vuln \
+  soak soak-laws soak-sim soak-processes newest-kubernetes coredns-versions churn \
   bench bench-cost bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline previous previous-names
 
 include test/tools/programs.mk
@@ -269,15 +269,23 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools previous) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run '^Test(Clusters|Connect|MongoDB)$$' ./test/clusters/
 
-# Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
-# tables and plots to build/sim.
-soak: build kube tools ## run the property, simulation, crash, reload and Knot tests at full length
+# Each part is a nightly job, which has 6 hours and 16 GiB. Seeds and figures go to standard output.
+SOAK := soak-laws soak-sim soak-processes
+
+soak: $(SOAK) ## run the following three, which takes some hours
+
+soak-laws: ## run the property tests at full length
 	ISTHMUS_SCHEDULES=10000 $(GO) test -count=1 -run Laws -v -timeout 2h ./gossip/replica/
 	$(GOTEST) -count=1 -run LostClusters -timeout 1h ./plugin/isthmus/ -fleets 1000
 	$(GOTEST) -count=1 -run OrdinaryDays -timeout 1h ./plugin/isthmus/ -days 1000
 	$(GOTEST) -count=1 -run LargeService -timeout 1h ./plugin/isthmus/ -large 2000
 	ISTHMUS_SOAK=1 $(GO) test -count=1 -run Laws -v ./publish/authority/
-	GOMEMLIMIT=16GiB ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 6h ./test/long/sim/
+
+# 500 clusters need 16 GiB for themselves: test/long/sim/README.md has that command.
+soak-sim: ## simulate up to 300 clusters, and write tables and plots to build/sim
+	GOMEMLIMIT=12GiB ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 5h ./test/long/sim/ -sim.clusters 10,30,100,300
+
+soak-processes: build kube tools ## run the crash, reload, relay, browser, Knot and virtual IP tests at full length
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/integration/crash/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/integration/reload/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/integration/private/
