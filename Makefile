@@ -37,7 +37,7 @@ INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATI
 
 .DEFAULT_GOAL := build
 .PHONY: build demo test help clean copy vet vet-macos lint fmt generate screenshot race integration page smoke e2e-packages \
-  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server mutate stress nightly vuln \
+  clusters gameday published platforms e2e e2e-faults fuzz fuzz-server mutate stress nightly nightly-targets vuln \
   soak soak-laws soak-sim soak-processes newest-kubernetes coredns-versions churn \
   bench bench-cost bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline previous previous-names
 
@@ -233,9 +233,6 @@ endif
 clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes argocd certmanager deploy-tools previous) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
 	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
 
-cluster-groups: ## list the groups, which the nightly workflow reads
-	@echo $(CLUSTER_GROUPS)
-
 clusters-%:
 	@mkdir -p $(RIG)-$* && ln -sfn $(RIG)/build $(RIG)-$*/build
 	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-$* $(GO) test -count=1 -v -timeout 90m -run '^Test($(GROUP_$*))$$' ./test/clusters/
@@ -321,7 +318,16 @@ vet-macos: ## type-check the product and all tests for macOS, which compiles eve
 	@set -ex; for module in . test/integration/ui test/long/platforms test/long/platforms/ekspolicy; do \
 	  GOOS=darwin GOARCH=arm64 $(GO) -C $$module vet -tags integration ./...; done
 
-nightly: fuzz-server soak stress published newest-kubernetes coredns-versions churn ## run the tests that are too slow for CI
+# Each shell word is the arguments of one make, and one job of the nightly workflow. There, test runs in its short form
+# without inlining, as in a new clone.
+NIGHTLY := test vuln vet-macos prerelease platforms newest-kubernetes coredns-versions published churn 'fuzz fuzz-server' \
+  mutate stress $(SOAK) gameday e2e-faults $(foreach group,$(CLUSTER_GROUPS),'clusters GROUP=$(group)')
+
+nightly: ## run the targets of the nightly workflow in turn, until one fails
+	+@for targets in $(NIGHTLY); do $(MAKE) $$targets || exit; done
+
+nightly-targets: ## list those targets, which the workflow reads
+	@printf '%s\n' $(NIGHTLY)
 
 ##@ Benchmarks
 

@@ -1,4 +1,4 @@
-# The suites that are too slow for a pull request.
+# The suites that are too slow for a pull request. The Makefile lists them in NIGHTLY.
 name: nightly
 on:
   schedule:
@@ -7,48 +7,25 @@ on:
 permissions:
   contents: read
 jobs:
-  groups:
+  list:
     runs-on: ubuntu-24.04
     outputs:
-      names: ${{ steps.list.outputs.names }}
+      targets: ${{ steps.list.outputs.targets }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - id: list
         shell: bash # with pipefail
-        run: make --silent cluster-groups | jq --raw-input --raw-output '"names=\(split(" "))"' >>"$GITHUB_OUTPUT"
-  clusters:
-    name: clusters GROUP=${{ matrix.group }}
-    needs: groups
-    strategy:
-      fail-fast: false
-      matrix:
-        group: ${{ fromJSON(needs.groups.outputs.names) }}
-    uses: ./.github/workflows/make.yaml
-    with:
-      targets: clusters GROUP=${{ matrix.group }}
-      timeout-minutes: 150
+        run: make --silent nightly-targets | jq --null-input --raw-input --raw-output '"targets=\([inputs])"' >>"$GITHUB_OUTPUT"
   make:
     name: ${{ matrix.targets }}
+    needs: list
     strategy:
       fail-fast: false
       matrix:
-        targets:
-          - test # the short form without inlining, as in a new clone
-          - prerelease
-          - gameday
-          - published
-          - e2e-faults
-          - platforms
-          - newest-kubernetes
-          - coredns-versions
-          - churn
-          - fuzz fuzz-server
-          - stress
-          - vuln
-          - vet-macos
+        targets: ${{ fromJSON(needs.list.outputs.targets) }}
     uses: ./.github/workflows/make.yaml
     with:
       targets: ${{ matrix.targets }}
-      timeout-minutes: 150
+      timeout-minutes: 360 # GitHub's limit, for the soak tests
