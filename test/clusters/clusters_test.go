@@ -6,7 +6,7 @@ import (
 
 // TestClusters installs the product once for all its subtests.
 func TestClusters(t *testing.T) {
-	f := start(t, "1.10.1", "1.14.7", "1.12.1")
+	f := start(t, "1.10.1", "1.15.0", "1.12.1")
 	if f.rig != "" && !f.kept {
 		f.nodeLocalDNS(t)
 	}

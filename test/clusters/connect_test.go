@@ -89,7 +89,7 @@ func TestConnect(t *testing.T) {
 	}
 	t.Setenv(clustersEnv, "4")
 	t.Setenv(keepEnv, "")
-	f := start(t, "1.12.1", "1.10.1", "1.12.1", "1.14.7")
+	f := start(t, "1.12.1", "1.10.1", "1.12.1", "1.15.0")
 	west, east, central, north := f.clusters[0], f.clusters[1], f.clusters[2], f.clusters[3]
 	f.deployDemo(t)
 	config, err := west.client.CoreV1().ConfigMaps("kube-system").Get(t.Context(), "coredns", metav1.GetOptions{})

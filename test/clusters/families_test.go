@@ -43,7 +43,7 @@ func TestIPFamilies(t *testing.T) {
 		t.Skip("it needs clusters of its own")
 	}
 	t.Setenv(clustersEnv, "3")
-	f := startStacks(t, []stack{oldestStack(t), dualStack, ipv6Stack}, "1.10.1", "1.12.1", "1.14.7")
+	f := startStacks(t, []stack{oldestStack(t), dualStack, ipv6Stack}, "1.10.1", "1.12.1", "1.15.0")
 	m := mixedFleet{shop{newOperator(t, f), f.clusters[0], f.clusters[1]}, f.clusters[2]}
 	for _, c := range m.clusters {
 		c.apply(t, m.renderManifest(c, client+"---"+web+"---"+webExports))

@@ -28,7 +28,7 @@ func TestNodePorts(t *testing.T) {
 		t.Skip("it needs clusters of its own")
 	}
 	t.Setenv(clustersEnv, "3")
-	f := startStacks(t, []stack{"iptables", ipv6FirstStack, defaultStack}, "1.14.7", "1.14.7", "1.14.7")
+	f := startStacks(t, []stack{"iptables", ipv6FirstStack, defaultStack}, "1.15.0", "1.15.0", "1.15.0")
 	m := mixedFleet{shop{newOperator(t, f), f.clusters[0], f.clusters[1]}, f.clusters[2]}
 	for _, c := range m.clusters {
 		c.kubectl(t, "label nodes --all --overwrite topology.kubernetes.io/region="+c.name)
