@@ -52,16 +52,16 @@ certmanager:
 	mkdir -p $(BUILD) && cd test/tools/certmanager && $(LINK_ONCE) . $(CURDIR)/$(BUILD)/certmanager
 
 # The tests of deploy/ validate the manifests against these CRDs.
-CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
-ISTIO        := istio.io/api@v1.31.1
-PROMETHEUS   := github.com/prometheus-operator/prometheus-operator@v0.85.0
+CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.4
+ISTIO        := istio.io/api@v1.32.2
+PROMETHEUS   := github.com/prometheus-operator/prometheus-operator@v0.96.0
 TOOLS        := $(BUILD)/deploy
 
 # The tests of the preflight use these CRDs, as MODULE:FILE.
-OTHER_CRDS := github.com/argoproj/argo-rollouts@v1.8.3:manifests/crds/rollout-crd.yaml \
-  github.com/cilium/cilium@v1.20.5:pkg/k8s/apis/cilium.io/client/crds/v2/ciliumnetworkpolicies.yaml \
-  github.com/fluxcd/flagger@v1.36.1:artifacts/flagger/crd.yaml \
-  sigs.k8s.io/aws-load-balancer-controller/v3@v3.7.1:config/crd/bases/elbv2.k8s.aws_targetgroupbindings.yaml
+OTHER_CRDS := github.com/argoproj/argo-rollouts@v1.11.0:manifests/crds/rollout-crd.yaml \
+  github.com/cilium/cilium@v1.20.6:pkg/k8s/apis/cilium.io/client/crds/v2/ciliumnetworkpolicies.yaml \
+  github.com/fluxcd/flagger@v1.45.0:artifacts/flagger/crd.yaml \
+  sigs.k8s.io/aws-load-balancer-controller/v3@v3.8.0:config/crd/bases/elbv2.k8s.aws_targetgroupbindings.yaml
 
 # Install helm and kustomize, fetch CRDs, for the tests of deploy/.
 deploy-tools: | $(HELM) $(HELM4) $(KUSTOMIZE)
@@ -80,7 +80,7 @@ AXE := $(BUILD)/axe.min.js
 
 $(AXE): | tools
 	@mkdir -p $(BUILD)
-	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.10.3)" package/axe.min.js >$(@F).new
+	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.14.2)" package/axe.min.js >$(@F).new
 	@mv $@.new $@
 
 # Whole clusters on one machine. Without micromamba, this compiles Kubernetes for 18 minutes
@@ -139,7 +139,7 @@ RECIPES := $(CURDIR)/$(BUILD)/recipes
 recipes:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no MySQL, Redis and Vault without micromamba (https://mamba.readthedocs.io); their tests are skipped" >&2; exit 0; fi; \
-	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=1.21; }
+	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=2.0; }
 
 # Install the Debian packages that tests and benchmarks need.
 # dig for manual queries, dnsperf and h2load for benchmarks, a C compiler for the race detector, a name
