@@ -29,9 +29,10 @@ func restoreWest(t *testing.T, f fixture.Fixture) *cluster {
 
 // TestStoredValues opens the ConfigMap isthmus-values, and the files that connect keeps beside the CA. 335541a has found no load balancer
 // and chosen node ports, without a chosen.yaml to say so. With c04442a2, the user has withheld a permission and restricted a partner.
-// The chosen.yaml of 4da71871 has no section `security`, and connect has chosen the tunnel and both permissions.
+// The chosen.yaml of 4da71871 has no section `security`, and connect has chosen the tunnel and both permissions. 4ac721a3 has
+// those in values.yaml.
 func TestStoredValues(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871", "4ac721a3"}, func(t *testing.T, f fixture.Fixture) {
 		c := restoreWest(t, f)
 		members, err := readMembers(pki.Dir(f.Dir))
 		require.NoError(t, err)
@@ -52,7 +53,7 @@ func TestStoredValues(t *testing.T) {
 // TestStoredChartValues renders today's chart with stored values, down to the watchers' configuration. Those of aef98fb5 have
 // `octets` for `bytes`.
 func TestStoredChartValues(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871", "4ac721a3"}, func(t *testing.T, f fixture.Fixture) {
 		c := restoreWest(t, f)
 		dropped, err := values.DropUnknown(c.values)
 		require.NoError(t, err)
@@ -70,7 +71,7 @@ func TestStoredChartValues(t *testing.T) {
 
 // TestStoredInvitation prepares a new cluster from an invitation. That of 335541a has no certificate for a tunnel.
 func TestStoredInvitation(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871", "4ac721a3"}, func(t *testing.T, f fixture.Fixture) {
 		invitation, err := ReadInvitation(f.Path("invitation.yaml")) // it verifies the name and the key of each certificate
 		require.NoError(t, err)
 

@@ -17,14 +17,15 @@ import (
 )
 
 // TestStoredCA opens the CA directory of two connected clusters and an invited one. That of 335541a has no certificates for
-// tunnels, and its certificates do not say that they are backdated.
+// tunnels, and its certificates do not say that they are backdated. That of 4ac721a3 has P-384 keys.
 func TestStoredCA(t *testing.T) {
 	roles := map[string][]trust.Role{
 		"335541a":  {trust.Watcher, trust.Agent},
 		"c04442a2": {trust.Watcher, trust.Tunnel, trust.Agent},
 		"4da71871": {trust.Watcher, trust.Tunnel, trust.Agent},
+		"4ac721a3": {trust.Watcher, trust.Tunnel, trust.Agent},
 	}
-	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "c04442a2", "4da71871", "4ac721a3"}, func(t *testing.T, f fixture.Fixture) {
 		dir := Dir(f.Dir)
 		clusterset, err := dir.Clusterset()
 		require.NoError(t, err)

@@ -15,8 +15,9 @@ import (
 
 // TestStoredSnapshot restores the snapshots of an agent in west. That of 335541a has no access state, import rules as JSON,
 // features or tenures. That of c04442a2 has the placeholders of that build in the records of east, and that of 4da71871 has none.
+// That of 4ac721a3 is signed with P-384 keys, and east has withdrawn s08 to s19.
 func TestStoredSnapshot(t *testing.T) {
-	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871"}, func(t *testing.T, f fixture.Fixture) {
+	fixture.Each(t, []string{"335541a", "aef98fb5", "c04442a2", "4da71871", "4ac721a3"}, func(t *testing.T, f fixture.Fixture) {
 		table, identity := discovery.NewTable(), f.Identity("west-agent")
 		s, err := New(Config{Watchers: []string{"unused:7946"}, Identity: identity, Table: table, SnapshotDir: f.Dir})
 		require.NoError(t, err)
