@@ -80,7 +80,7 @@ func sendHello(t *testing.T, to *cluster.Cluster, as *trust.Identity, name strin
 	conn, err := tls.Dial("tcp", to.Gossip, as.Client(nil, "", transport.ProtoGossip))
 	require.NoError(t, err)
 	defer conn.Close()
-	const version, packets, isRefused = 1, 1, 1
+	const version, packets, certificateRefused = 1, 1, 3
 	hello := append([]byte("isth"), version, packets, 1, 2, 3, 4, 5, 6, 7, 8, byte(len(name)), 0)
 	_, err = conn.Write(append(hello, name...))
 	require.NoError(t, err)
@@ -88,7 +88,7 @@ func sendHello(t *testing.T, to *cluster.Cluster, as *trust.Identity, name strin
 	answer, err := io.ReadAll(io.LimitReader(conn, 1<<10)) // until they hang up
 	require.NoError(t, err)
 	require.Greater(t, len(answer), 8)
-	require.EqualValues(t, isRefused, answer[5])
+	require.EqualValues(t, certificateRefused, answer[5])
 	return string(answer[8:])
 }
 
