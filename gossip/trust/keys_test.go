@@ -108,8 +108,7 @@ func TestKeyKinds(t *testing.T) {
 
 func TestWeakRoots(t *testing.T) {
 	strong := catest.New(t, "prod")
-	weak, err := trust.NewAuthorityOn(elliptic.P256(), "prod")
-	require.NoError(t, err)
+	weak := catest.NewP256(t, "prod")
 	plaintext, err := trust.Insecure(trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher})
 	require.NoError(t, err)
 

@@ -3,7 +3,6 @@
 package diagnosis
 
 import (
-	"crypto/elliptic"
 	"fmt"
 	"strings"
 	"sync"
@@ -12,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/catest"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
@@ -105,8 +104,7 @@ func dropPackets(in *installation) {
 
 // forbidKeyOfEast leaves the sites in the middle of a rotation to P-384, in which west forbids the old curve too early.
 func forbidKeyOfEast(in *installation) {
-	old, err := trust.NewAuthorityOn(elliptic.P256(), "prod")
-	require.NoError(in.t, err)
+	old := catest.NewP256(in.t, "prod")
 	next := cluster.NewCA(in.t, "prod")
 
 	cluster.IssueAll(in.t, old, "east", in.east.dir, "east-")

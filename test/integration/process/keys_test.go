@@ -1,21 +1,20 @@
 package process
 
 import (
-	"crypto/elliptic"
 	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/catest"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // addP256Cluster writes the files of a cluster whose CA has a P-256 key.
 func addP256Cluster(t *testing.T) *cluster.Cluster {
-	ca, err := trust.NewAuthorityOn(elliptic.P256(), cluster.Name)
-	require.NoError(t, err)
+	ca := catest.NewP256(t, cluster.Name)
 	c := cluster.New(t).Add(cluster.Spec{Name: "west", Authority: ca, Trusts: []*trust.Authority{ca}})
 	cluster.IssueAll(t, ca, c.Name, c.Dir, "")
 	return c

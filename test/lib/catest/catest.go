@@ -2,6 +2,7 @@
 package catest
 
 import (
+	"crypto/elliptic"
 	"os"
 	"path/filepath"
 	"testing"
@@ -16,6 +17,15 @@ import (
 func New(t testing.TB, clusterset string) *trust.Authority {
 	t.Helper()
 	ca, err := trust.NewAuthority(clusterset)
+	require.NoError(t, err)
+	return ca
+}
+
+// NewP256 creates a root CA on the curve P-256. Simulations use it, because they make thousands of handshakes, which take less than
+// half as long with it.
+func NewP256(t testing.TB, clusterset string) *trust.Authority {
+	t.Helper()
+	ca, err := trust.NewAuthorityOn(elliptic.P256(), clusterset)
 	require.NoError(t, err)
 	return ca
 }

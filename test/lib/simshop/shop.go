@@ -114,7 +114,7 @@ func New(t *testing.T, c Config) *Shop {
 		s.running.Wait()
 		time.Sleep(2 * time.Minute) // a goroutine that outlasts this fails the test
 	})
-	ca := catest.New(t, "prod")
+	ca := catest.NewP256(t, "prod")
 	for _, cluster := range clusters {
 		if cluster != West {
 			s.Network.Change(West, cluster, func(p *simnet.Path) { p.Delay = c.Delay })

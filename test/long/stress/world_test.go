@@ -41,7 +41,7 @@ func tunnelAddr(cluster string) string {
 type certificates map[string]trust.Files
 
 func issue(t *testing.T, dir string) certificates {
-	ca := catest.New(t, "prod")
+	ca := catest.NewP256(t, "prod")
 	all := certificates{}
 	for _, name := range clusters {
 		all[name] = catest.Files(dir, name)
