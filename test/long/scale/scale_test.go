@@ -93,6 +93,8 @@ func newWorld(t testing.TB, s size, changesPerMinute int) *world {
 		Name: "west", Seeds: w.crowd.seeds(), Source: "kubernetes: {kubeconfig: " + access + ", namespace: isthmus}",
 		WatcherEnv: append(cluster.DeployedWatcher(t).Env, s.env...), AgentEnv: append(cluster.DeployedAgent(t).Env, s.env...),
 	})
+	w.west.Rewrite("cluster: west", "security: {isolateNamespaces: false}\ncluster: west") // its Services select no Pods
+
 	// This one will have thousands of agents.
 	w.late = w.set.Add(cluster.Spec{Name: "late", Seeds: w.crowd.seeds(), WatcherEnv: slices.Concat(cluster.DeployedWatcher(t).Env, s.env, []string{"GOMEMLIMIT=1800MiB"})})
 	w.apply(kube, w.west)
@@ -145,6 +147,7 @@ func (w *world) measure(steady time.Duration) {
 	w.wait("new agent is ready", w.west.AgentReady)
 	w.report.took("new agent in sync, from exec", time.Since(begun), w.agentSync)
 	w.answers("after the first sync")
+	require.True(w.t, w.says("shared-service-0000.team-00.global.", "west"), "the local cluster exports nothing")
 
 	begun = time.Now()
 	w.late.Watcher.Start()
