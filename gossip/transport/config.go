@@ -121,8 +121,8 @@ func DefaultLimits() Limits {
 		Handshakes:       2048, // about this many agents reconnect at once when a watcher restarts; they take 20 MiB
 		HandshakeTimeout: 5 * time.Second,
 
-		// At 0.3 ms per handshake, this rate takes 6 % of a core. Behind a load balancer that hides client addresses,
-		// 5,000 agents share one address, and all have connected after 20 s.
+		// A client without a certificate costs about 1 ms with P-384, so at this rate it takes a fifth of a core. Behind a load
+		// balancer that hides client addresses, 5,000 agents share one address, and all have connected after 20 s.
 		Arrivals: 200, ArrivalBurst: 1000,
 
 		PacketConnsPerPeer: 4,  // one dialed by each side, and as many that are broken but not yet closed
@@ -145,8 +145,8 @@ func DefaultLimits() Limits {
 		Splices: 4096, SplicesPerSource: 3072,
 
 		// Each packet is also charged packetCost, 4 KiB, so this allows about 500 messages a second, and 4,000 in a burst. Their
-		// signature checks take 5 % of a core. Three watchers send about 50 a second, and 100 for a few seconds when many
-		// services lose their last endpoint.
+		// signature checks take about half of a core with P-384. Three watchers send about 50 a second, and 100 for a few seconds
+		// when many services lose their last endpoint.
 		Bytes: 2 << 20, ByteBurst: 16 << 20,
 
 		Queue:        128, // 1 MiB if all packets have the maximum size

@@ -90,7 +90,7 @@ func (i *Identity) Verify(message []byte, s Signature) (*Signer, error) {
 
 // recentlyVerified caches hashes of valid signatures, each together with its certificate and message. A hash has one
 // possible slot, and overwrites what is there. The cache is global, because several roles can run in one process. They
-// all check the same signatures, which takes almost 1 ms each time with P-384.
+// all check the same signatures, which takes about 1 ms each time with P-384.
 var recentlyVerified [1 << 12]atomic.Pointer[[sha256.Size]byte]
 
 // verifyCached is like verify, but skips the work if this process has recently verified the same signature.

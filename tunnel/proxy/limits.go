@@ -65,8 +65,8 @@ func DefaultLimits() Limits {
 
 		Handshakes:       4096,             // 80 MiB
 		HandshakeTimeout: 15 * time.Second, // up to two round trips over two satellite links
-		// A handshake costs 0.3 ms, so 1,000 a second take about a third of a core. The burst is large because a load balancer
-		// may give all clusters one address, and their links arrive at once after a restart.
+		// A client without a certificate costs about 1 ms with P-384, so 1,000 a second take a core. The burst is large because a
+		// load balancer may give all clusters one address, and their links arrive at once after a restart.
 		Arrivals: 1000, ArrivalBurst: 12000,
 
 		Idle:    24 * time.Hour,    // as kube-proxy's conntrack

@@ -16,8 +16,8 @@ import (
 const (
 	// ledgerFanout is how many random remote watchers get a new record, besides the local cluster's other watchers.
 	ledgerFanout = 3
-	// ledgerRecordsPerSecond and ledgerRecordBurst bound the records that are verified or sent for one cluster: 0.1 ms
-	// each. The burst admits a full ledger.
+	// ledgerRecordsPerSecond and ledgerRecordBurst bound the records that are verified or sent for one cluster: about 1 ms
+	// each with P-384. The burst admits a full ledger.
 	ledgerRecordsPerSecond, ledgerRecordBurst = 100, 4000
 )
 

@@ -38,7 +38,7 @@ func Dial(identity *trust.Identity, to Peer, d Dialer, more ...grpc.DialOption) 
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: dialTimeout, Backoff: backoff.Config{
 			BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.3, MaxDelay: 5 * time.Second,
 		}}),
-		// A handshake costs each side 1 to 2 ms of processor time, an idle connection 60 KiB.
+		// A handshake costs each side 3 to 5 ms of processor time with P-384, an idle connection 60 KiB.
 		grpc.WithIdleTimeout(time.Minute),
 		// Proxies of the environment are for the Internet, not for peers.
 		grpc.WithNoProxy(),
