@@ -110,7 +110,8 @@ func (o *revokeOptions) run(ctx context.Context, out io.Writer) error {
 	if _, err := os.Stat(dir.Cert(o.cluster, "watcher")); err != nil {
 		fmt.Fprintf(out, "Warning: %s has no certificate of %s. Check the spelling of the name.\n", dir, o.cluster)
 	}
-	_, err = fmt.Fprintf(out, "Revoked: %s\nTo readmit %s, issue new certificates with `isthmus connect`, `isthmus invite` or `isthmus pki issue`.\n",
+	_, err = fmt.Fprintf(out,
+		"Revoked: %s\nTo readmit %s, issue new certificates with `isthmus connect`, `isthmus invite` or `isthmus pki issue`.\n",
 		revocation, o.cluster)
 	return err
 }

@@ -146,8 +146,9 @@ func TestMostClientRules(t *testing.T) {
 			rules = append(rules, fmt.Sprintf("west/%s%02d/%s", strings.Repeat("n", 40), i, strings.Repeat("a", length)))
 		}
 		annotation := strings.Join(rules, ", ")
+		svc := service(annotate(export.AnnotationGateway, "tunnel", export.AnnotationClients, annotation))
 
-		got := export.Build(export.Input{Service: service(annotate(export.AnnotationGateway, "tunnel", export.AnnotationClients, annotation))})
+		got := export.Build(export.Input{Service: svc})
 		if got.Service == nil {
 			require.Greater(t, len(annotation), usable, got.Reason)
 			continue

@@ -66,8 +66,8 @@ func tunnelRemedy(failures []finding.Code, sendsHeartbeats bool) string {
 			}
 			return hangs
 		case finding.HandshakeFailed:
-			return "TCP connects, but not to that tunnel. Check the address, and that its load balancer passes TCP unchanged: no TLS termination, HTTP or PROXY protocol. " +
-				"If it is that tunnel, " + trust.RemedyAlgorithms
+			return "TCP connects, but not to that tunnel. Check the address, and that its load balancer passes TCP unchanged: " +
+				"no TLS termination, HTTP or PROXY protocol. If it is that tunnel, " + trust.RemedyAlgorithms
 		case finding.ConnectTimeout:
 			if sendsHeartbeats {
 				return "new connections time out, but its heartbeats still arrive. Check whether a firewall drops this port, and whether the local NAT gateway has run out of source ports"

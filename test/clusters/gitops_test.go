@@ -54,7 +54,8 @@ func TestFleetFromGit(t *testing.T) {
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: forged, namespace: isthmus}
-spec: {secretName: forged, commonName: central watcher, issuerRef: {name: isthmus}, uris: ["spiffe://prod/cluster/west/watcher"], privateKey: {algorithm: ECDSA, size: 384}}`)
+spec: {secretName: forged, commonName: central watcher, issuerRef: {name: isthmus}, uris: ["spiffe://prod/cluster/west/watcher"],
+  privateKey: {algorithm: ECDSA, size: 384}}`)
 	awaitOutput(t, "URI Subject Alternative Names were provided via CSR which are not valid for this role", func() (string, error) {
 		return central.shell("", "kubectl -n isthmus get certificaterequests -o yaml", "")
 	})
