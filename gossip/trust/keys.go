@@ -57,8 +57,8 @@ func kindOf(cert *x509.Certificate) string {
 // WeakRoot is a trusted CA whose key is of a kind that Go steers away from, and refuses with GODEBUG=tlsauth=no256ecc.
 type WeakRoot struct{ Subject, Kind string }
 
-// WeakRoots returns the trusted CAs that have a P-256 or Ed25519 key. Each can vouch for any cluster, whoever has issued our own
-// certificate.
+// WeakRoots returns the trusted CAs that have a P-256 or Ed25519 key. Each can vouch for any cluster, even if another CA has issued
+// our own certificate.
 func (i *Identity) WeakRoots() (weak []WeakRoot) {
 	if i.plaintext {
 		return nil
