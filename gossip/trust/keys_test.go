@@ -28,7 +28,7 @@ func publicKeyOf(t *testing.T, der []byte) *ecdsa.PublicKey {
 }
 
 func TestNewRootIsP384(t *testing.T) {
-	root, _ := pem.Decode(catest.New(t, "prod").CertPEM())
+	root, _ := pem.Decode(authority(t).CertPEM())
 	require.Equal(t, "P-384", publicKeyOf(t, root.Bytes).Params().Name)
 }
 
@@ -107,7 +107,7 @@ func TestKeyKinds(t *testing.T) {
 }
 
 func TestWeakRoots(t *testing.T) {
-	strong := catest.New(t, "prod")
+	strong := authority(t)
 	weak := catest.NewP256(t, "prod")
 	plaintext, err := trust.Insecure(trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher})
 	require.NoError(t, err)

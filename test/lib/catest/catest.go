@@ -13,9 +13,14 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
-// New creates the root CA of a clusterset.
+// New creates the root CA of a clusterset, as the product does. With the race detector, it is on P-256: the detector instruments the
+// arithmetic of P-384, which is not assembly, and handshakes would then exceed the product's timeouts.
 func New(t testing.TB, clusterset string) *trust.Authority {
 	t.Helper()
+	if hasRaceDetector {
+		return NewP256(t, clusterset)
+	}
+
 	ca, err := trust.NewAuthority(clusterset)
 	require.NoError(t, err)
 	return ca

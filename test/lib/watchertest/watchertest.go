@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/pkg/atomicfile"
+	"github.com/isthmus-dns/isthmus/test/lib/catest"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -55,7 +56,13 @@ type Clusterset struct {
 func New(t *testing.T) *Clusterset {
 	dir := t.TempDir()
 	s := &Clusterset{PKI: pki.Dir(filepath.Join(dir, "pki")), t: t, dir: dir}
-	require.NoError(t, s.PKI.Init("prod", false))
+
+	ca := catest.New(t, "prod")
+	key, err := ca.KeyPEM()
+	require.NoError(t, err)
+	require.NoError(t, os.Mkdir(string(s.PKI), 0o700))
+	require.NoError(t, os.WriteFile(s.PKI.CAKey(), key, 0o600))
+	require.NoError(t, os.WriteFile(s.PKI.CA(), ca.CertPEM(), 0o600))
 	return s
 }
 

@@ -1,0 +1,6 @@
+//go:build race
+
+package catest
+
+// hasRaceDetector reports whether this build has the race detector.
+const hasRaceDetector = true
