@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 // TestPublishedHost runs the commands against the demo, whose name servers and ingresses are on loopback.
@@ -18,6 +19,7 @@ func TestPublishedHost(t *testing.T) {
 		servers = " --name-server 127.241.0.53:1293 --name-server 127.242.0.53:1293"
 	)
 	s := site{dir: t.TempDir()}
+	watchertest.WritePKI(t, filepath.Join(s.dir, "demo", "pki"), "demo", "west", "central", "east", "edge") // cheap with the race detector
 	demo := s.start(t, "demo", "--shift", "240", "--dir", "demo")
 	expect := func(line string, wantCode int, want ...string) {
 		t.Helper()

@@ -14,10 +14,12 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 func TestHostMovesWhenPrimaryIsSwitchedOff(t *testing.T) {
 	t.Chdir(t.TempDir())
+	watchertest.WritePKI(t, "new/pki", clusterset, "west", "central", "east", "edge") // cheap with the race detector
 	ctx, cancel := context.WithCancel(t.Context())
 	var out logbuffer.Buffer
 	ended := make(chan error, 1)

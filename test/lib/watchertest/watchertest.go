@@ -55,15 +55,23 @@ type Clusterset struct {
 // New returns a clusterset without clusters.
 func New(t *testing.T) *Clusterset {
 	dir := t.TempDir()
-	s := &Clusterset{PKI: pki.Dir(filepath.Join(dir, "pki")), t: t, dir: dir}
+	return &Clusterset{PKI: WritePKI(t, filepath.Join(dir, "pki"), "prod"), t: t, dir: dir}
+}
 
-	ca := catest.New(t, "prod")
+// WritePKI creates the directory of a CA from [catest.New], with the certificates of some clusters.
+func WritePKI(t *testing.T, path, clusterset string, clusters ...string) pki.Dir {
+	dir, ca := pki.Dir(path), catest.New(t, clusterset)
 	key, err := ca.KeyPEM()
 	require.NoError(t, err)
-	require.NoError(t, os.Mkdir(string(s.PKI), 0o700))
-	require.NoError(t, os.WriteFile(s.PKI.CAKey(), key, 0o600))
-	require.NoError(t, os.WriteFile(s.PKI.CA(), ca.CertPEM(), 0o600))
-	return s
+	require.NoError(t, os.MkdirAll(path, 0o700))
+	require.NoError(t, os.WriteFile(dir.CAKey(), key, 0o600))
+	require.NoError(t, os.WriteFile(dir.CA(), ca.CertPEM(), 0o600))
+
+	for _, name := range clusters {
+		_, err := dir.Issue(name, 365*24*time.Hour)
+		require.NoError(t, err)
+	}
+	return dir
 }
 
 // Cluster has one watcher, which keeps its addresses and files across restarts.
