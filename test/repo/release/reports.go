@@ -17,12 +17,12 @@ import (
 
 // outputs labels the structs that are printed as JSON. They are unexported, so only the sources have them.
 var outputs = map[string]string{
-	"cmd/isthmus.version":            "version",
-	"cmd/isthmus.explanation":        "explain",
-	"cmd/isthmus.failoverReport":     "failover check",
-	"cmd/isthmus.hostReport":         "failover check HOST",
-	"cmd/isthmus.nameServerReport":   "failover check HOST nameServers[]",
-	"tunnel/accesslog.line":          "access log",
+	"cmd/isthmus.version":          "version",
+	"cmd/isthmus.explanation":      "explain",
+	"cmd/isthmus.failoverReport":   "failover check",
+	"cmd/isthmus.hostReport":       "failover check HOST",
+	"cmd/isthmus.nameServerReport": "failover check HOST nameServers[]",
+	"tunnel/accesslog.line":        "access log",
 }
 
 // output adds the fields of a type if it is one of the outputs.
