@@ -293,7 +293,7 @@ func testOutage(t *testing.T) {
 	b.click("switch", "cluster east")
 	b.click("switch", "cluster central")
 	b.reads("4 clusters, all reachable")
-	require.NotContains(t, b.text(), "No cluster can serve")
+	b.until(`!document.body.innerText.includes("No cluster can serve")`) // the service's panel has a request of its own
 }
 
 // setSwitch does what the README does with curl.
