@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 var clusters = newClusters(0)
@@ -155,6 +156,7 @@ func TestDirectoryWithoutTunnel(t *testing.T) {
 
 func TestNewDemoIsComplete(t *testing.T) {
 	t.Chdir(t.TempDir())
+	watchertest.WritePKI(t, "new/pki", clusterset, "west", "central", "east", "edge") // cheap with the race detector
 	out := runUntilReady(t, "new", 210)
 	require.NotContains(t, out, "Not all of the demo's services resolve")
 	require.Contains(t, out, "curl --interface 127.211.2.61 ")
